@@ -30,7 +30,10 @@ class _Unsynced(NamedTuple):
 
 
 class Acknowledgements(NodeProtocol):
-    """Holds this node's acknowledgements of writes back until the commit log has the writes, and then releases them."""
+    """Holds this node's acknowledgements of writes back until the commit log has the writes, and then releases them.
+
+    A *turn* is one pass of the event loop. The writes of a turn go to the commit log together, at the end of the turn.
+    """
 
     def __init__(self, shared: SharedState, writes: WriteCoordinator, reads: ReadCoordinator, replica: Replica) -> None:
         super().__init__(shared)
@@ -43,7 +46,11 @@ class Acknowledgements(NodeProtocol):
         self._turn.on(turn_end.ACKNOWLEDGEMENTS, self._release_logged)
 
     def _release_logged(self) -> None:
-        """Releases the acknowledgements of this turn, now that the log has its writes, or queues them if they need a sync."""
+        """Releases the acknowledgements of the writes that the commit log has received in this turn.
+
+        If the node's sync mode demands an fsync first, it queues the acknowledgements until that fsync. If the log has
+        failed, it refuses the writes.
+        """
         # hot path
         assert not self._journal.entries, "stored before sent"
         quorum = self._write_quorum
@@ -64,7 +71,11 @@ class Acknowledgements(NodeProtocol):
             self._acknowledge(writes, replies)
 
     def _wait_for_disk(self) -> None:
-        """Hands the writes, reads and replies that need a sync in every mode to `SyncedLog`, which calls back after that sync."""
+        """Holds back the writes, reads and replies to peers that need an fsync of the commit log, whatever the node's sync
+        mode is.
+
+        Those of linearizable keys are an example. They are acknowledged after the fsync, or refused if the log has failed.
+        """
         writes = self._write_quorum.unsynced
         reads = self._read_quorum.unsynced
         replies = self._replica.synced_replies
@@ -103,10 +114,10 @@ class Acknowledgements(NodeProtocol):
             self._refuse(*self._unsynced.popleft()[1:])
 
     def _refuse(self, writes: list[WriteBatch], replies: Replies) -> None:
-        """Turns the acknowledgements that wait for the commit log into refusals, because the log has failed (S3).
+        """Refuses operations that have waited for the commit log, because the log has failed (S3).
 
-        For `writes`, which this node coordinates, its own copy does not count towards W. Each of the `replies` to peers is
-        replaced by a refusal. That includes replies to reads whose values had to be synced first.
+        `writes` are writes that this node coordinates. This node's own copy of them does not count towards W. `replies` are
+        unsent answers to the writes and reads of peers. Each peer gets a refusal instead of its answer.
         """
         self._write_quorum.give_up_log(writes)
         for link, reply in replies:

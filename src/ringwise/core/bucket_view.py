@@ -70,10 +70,13 @@ class NodeParts(Protocol):
 
 
 class BucketView:
-    """The operations of a node on the keys of one bucket. Everything else is that of the node.
+    """The operations of a node on the keys of one bucket. All other attributes are looked up on the node.
 
-    The receiving node applies the bucket's rules, so that owners do not have to: a write without a time to live gets that of the
-    bucket, and a read merges siblings if the bucket has a merge function.
+    The node that receives a request applies the bucket's rules, so that the key's owners do not have to. A write without a
+    time to live gets the bucket's time to live. A read merges siblings if the bucket has a merge function.
+
+    An operation reports its result later to `sink`, an object with a callback for each kind of result. The callback gets
+    `index`, by which the caller tells its operations apart.
     """
 
     def __init__(self, node: NodeParts, bucket: Bucket) -> None:
@@ -99,7 +102,7 @@ class BucketView:
         return getattr(self._node, name)
 
     def put(self, key: bytes, value: bytes, level: Level, sink: Sink, index: int, expiry_ms: int = 0) -> None:
-        """Begins a plain SET in this bucket. Without an expiry of its own, the value gets the bucket's time to live."""
+        """Begins an unconditional SET in this bucket. If `expiry_ms` is 0, the value gets the bucket's time to live."""
         rules = self.bucket.rules
         if rules.cache_ms:
             self.recent.forget(key)
@@ -119,10 +122,14 @@ class BucketView:
             self._get(key, level, sink, index, self.bucket, about)
 
     def write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int) -> None:
-        """Begins a write in this bucket that may have a context, a content type, flags or an expiry.
+        """Begins a write to a key. Unlike `put`, it can delete, and can carry a causal context, a content type and other
+        metadata.
 
-        A value without an expiry gets the bucket's time to live. With `if_current`, or without a context in a grouped bucket,
-        the write runs as a read-modify-write under the key's lease, and the sink gets `updated` instead of `stored`.
+        A value without an expiry gets the bucket's time to live.
+
+        Two kinds of write run as a read-modify-write, on the node that holds the key's lease. One is a compare-and-set
+        (`write.if_current`). The other is a write without a causal context to a *grouped* bucket, in which all keys share one
+        lease. Both report their result to `sink.updated` instead of `sink.stored`.
         """
         if self.bucket.rules.cache_ms:
             self.recent.forget(key)

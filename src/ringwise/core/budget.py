@@ -40,9 +40,11 @@ class Budget:
 
     @property
     def spare(self) -> float:
-        """Returns how much time the node has to spare, from 1 if it is idle to 0 if its load has reached LOAD_MAX.
+        """Returns how much time the node has to spare: 1 if the event loop is idle, down to 0 if its load has reached
+        LOAD_MAX.
 
-        A job that uses spare time makes it smaller, so the load stays below LOAD_MAX.
+        The load is the fraction of the time in which the loop is busy. Background jobs add to the load. So a job that uses
+        only spare time slows down before the load reaches LOAD_MAX.
         """
         return max(0.0, 1 - self.load / LOAD_MAX)
 
@@ -73,15 +75,19 @@ class Account:
 
     @property
     def share(self) -> float:
-        """Returns the fraction of the node's time that this job earns at present: its part of the common budget, plus
-        `extra`.
+        """Returns the fraction of the node's time that this job may use at present.
 
-        The job itself sets `extra` when its work is urgent, or the node has time to spare.
+        The fraction is the job's part of the time that all background jobs share, plus the attribute `extra`. The job raises
+        `extra` when its work is urgent, or when the node has time to spare.
         """
         return self._share + self.extra
 
     def spend(self, took_ms: float) -> None:
-        """Takes `took_ms` from the balance, and divides the node's budget anew among the jobs whose balance is negative."""
+        """Takes `took_ms`, the time that the job has just worked, from the balance.
+
+        It then sets the rates at which the buckets of all jobs refill. The jobs whose balance is negative share one fixed
+        rate equally.
+        """
         for each in self._all:
             each._update()
         self._balance_ms = max(-DEBT_MS_MAX, self._balance_ms - took_ms)
@@ -100,5 +106,5 @@ class Account:
 
 
 def cost_ms(keys: float, size_bytes: int = 0) -> float:
-    """Returns the estimated milliseconds that reading so many records, of this total size, takes."""
+    """Estimates the milliseconds that it takes to read `keys` records with a total size of `size_bytes`."""
     return max(keys * KEY_MS, size_bytes * MEBIBYTE_MS / (1024 * 1024))

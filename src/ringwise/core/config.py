@@ -59,9 +59,10 @@ class NodeConfig:
     script_ms_max: int = 5_000  # of the processor
 
     def collection_limit(self, in_pages: bool) -> int:
-        """Returns the greatest size of a collection in bytes.
+        """Returns the most bytes that a collection, such as a hash, a list or a set, may have.
 
-        Unless a limit is configured, only the disk limits a collection that is stored `in_pages` (S10).
+        `in_pages` says that the collection is stored in many pieces instead of one record. Unless a limit is configured, only
+        the disk limits such a collection (S10).
         """
         if in_pages:
             return self.collection_bytes_max or NO_LIMIT
@@ -69,14 +70,17 @@ class NodeConfig:
 
     @property
     def update_lag_ms(self) -> int:
-        """Returns by how many milliseconds the stamp of a read-modify-write is set back from the present time.
+        """Returns by how many milliseconds a read-modify-write, such as INCR, backdates the timestamp of its result.
 
-        A plain SET may be on its way for that long. If the read-modify-write has not seen the SET, the SET has to get the
-        greater stamp, so that it is not overwritten (R11).
+        A concurrent SET may be in transit for that long, so the read-modify-write may not have seen it. Backdating gives that
+        SET the later timestamp, so that the SET is not overwritten (R11).
         """
         return min(self.request_timeout_ms, self.collect_after_ms // 2 or self.request_timeout_ms)
 
     @property
     def kept_dead_ms(self) -> int:
-        """Returns for how many milliseconds after a deletion its tombstone surely stays, or 0 if collection is off (V8)."""
+        """Returns the least number of milliseconds for which a tombstone is kept after a deletion (V8).
+
+        Returns 0 if tombstones are never removed.
+        """
         return self.collect_after_ms and self.collect_after_ms - self.update_lag_ms

@@ -22,10 +22,10 @@ _DIGITS = 9  # Boundaries are rounded to so many digits, so that errors of float
 
 
 class Alignment:
-    """Treats the processes of each machine in a data centre as one member for planning, and then divides its slots among
-    them.
+    """Helps to assign the hash slots of a data centre to whole machines first, and then to the processes of each machine.
 
-    `machines` has one member for each machine, with the total weight of its processes.
+    Each process is a member of the cluster. `machines` has one stand-in member for each machine. The stand-in has the id of
+    the machine's first process, and the total weight of all processes on the machine.
     """
 
     def __init__(self, members: Sequence[Member]) -> None:
@@ -42,21 +42,23 @@ class Alignment:
         self._machine_ids = {members[node].id: members[nodes[0]].id for nodes in self._processes for node in nodes}
 
     def of_machines(self, owners: Sequence[tuple[bytes, ...]]) -> list[tuple[bytes, ...]]:
-        """Returns the preference lists with the id of each process replaced by the id that its machine has in `machines`."""
+        """Returns the preference lists `owners`, with the id of each process replaced by the id of its machine's stand-in."""
         lists = {nodes: tuple(map(self._machine_ids.__getitem__, nodes)) for nodes in set(owners)}
         return [lists[nodes] for nodes in owners]
 
     @property
     def parts(self) -> int:
-        """Returns how many distinct sets of processes, at most, own the slots of one set of machines after `divide`. Rounding
-        may add a few.
+        """Returns into how many parts, at most, `divide` splits the slots that one set of machines owns.
+
+        All slots of a part have the same processes as their owners. Rounding to whole slots may add a few parts.
         """
         return len({each for boundaries in self._boundaries for each in boundaries})
 
     def divide(self, table: Sequence[tuple[int, ...]]) -> list[list[int]]:
-        """Converts a table of the machines that own each slot into a table of the processes that own it. Both hold indexes.
+        """Replaces each machine in `table` by one of the machine's processes, and returns the new table.
 
-        A machine's slots are divided among its processes in proportion to their weights.
+        `table` lists the owners of each slot as indexes into `machines`. The result lists them as indexes into the members
+        that the constructor got. A machine's slots are divided among its processes in proportion to their weights.
         """
         # Each process gets its part of each list, so that it is first as often as it should be.
         slots = _interleaved(range(len(table)), table)

@@ -60,7 +60,10 @@ class _Heads(dict[int, bytes]):
 
 
 class Bucket:
-    """A bucket (a namespace of keys) as this node uses it: its rules, its slots, and the prefix of its row keys."""
+    """A bucket (a namespace of keys) as this node uses it: its rules, its hash slots, and the prefix of its row keys.
+
+    A *row key* is the key under which the storage engine keeps a client's key. It begins with a prefix that names the bucket.
+    """
 
     def __init__(self, rules: BucketRules, default: Level = QUORUM) -> None:
         self.number = rules.number
@@ -89,10 +92,10 @@ class Bucket:
         self.apply_rules(rules, default)
 
     def apply_rules(self, rules: BucketRules, default: Level = QUORUM) -> None:
-        """Updates the bucket from new rules, which after a flush include a new prefix for its row keys.
+        """Makes `rules` the rules of this bucket, and recomputes the attributes that depend on them.
 
-        `default` is the cluster's default consistency level. If that default or the bucket's own level has changed, the
-        callbacks in `watchers` are called.
+        After FLUSHDB, the new rules give the row keys a new prefix. `default` is the cluster's default consistency level. The
+        callbacks in `watchers` are called if `default` or the bucket's own consistency level has changed.
         """
         incarnation = BucketIncarnation(rules.number, rules.incarnation)
         self.rules = rules
@@ -110,10 +113,10 @@ class Bucket:
                 watcher()
 
     def group_of(self, key: bytes) -> bytes:
-        """Returns the name of the key's group: the keys that one `MULTI` or script can change atomically under one lease
-        (R12).
+        """Returns the name of the key's *group*, the set of keys that one `MULTI` or script can change atomically (R12).
 
-        The name is the key's hash tag, or else the key itself. A *grouped* bucket is one single group, whose name is b"".
+        The name is the key's hash tag, or else the key itself. In a bucket with the setting `grouped`, all keys form one
+        group, whose name is b"".
         """
         return b"" if self.grouped else tag_of(key)
 
@@ -122,16 +125,17 @@ class Bucket:
         return position_of(self.slot_of(key) - self.slots.start, key)
 
     def context_key(self, key: bytes) -> bytes:
-        """Returns the bytes that tie a causal context to this key and this bucket, so that no other bucket accepts the
-        context.
+        """Returns bytes that identify the key together with this bucket.
 
-        See core/data/causal_context.py.
+        A causal context is tied to these bytes, so that no other key or bucket accepts the context
+        (core/data/causal_context.py).
         """
         return context_key(self.number, key)
 
     def visible_siblings(self, record: bytes, wall_ms: int) -> list[Sibling]:
-        """Returns the versions of a record that `RW.GET` shows: all siblings, or only the newest if the bucket's policy is
-        `lww`.
+        """Returns the versions of a key that the command `RW.GET` shows, given the key's stored `record`.
+
+        These are all siblings. If the bucket's policy is `lww` (last write wins), only the newest sibling is returned.
         """
         return (versions.latest if self.last_wins else versions.siblings)(record, wall_ms)
 
@@ -140,9 +144,11 @@ class Bucket:
         return self.rules.policy == LWW
 
     def conditional(self, level: Level) -> Level:
-        """Returns the consistency level for a conditional command, such as SET NX, whose client has asked for `level`.
+        """Returns the consistency level at which a conditional command, such as SET NX, runs if its client has asked for
+        `level`.
 
-        That is LINEARIZABLE, unless the bucket's conditions are "ordered"; then `level` applies.
+        The result is normally LINEARIZABLE. It is `level` itself if the bucket's setting `conditions` is "ordered". That
+        setting lets one node put such commands in order, without Paxos.
         """
         return level if self.rules.conditions == "ordered" else LINEARIZABLE
 
@@ -161,7 +167,11 @@ class Bucket:
 
 
 class BucketCatalog:
-    """The buckets that exist according to the current topology document."""
+    """The buckets (namespaces of keys) that exist according to the topology document, the cluster's agreed configuration.
+
+    The storage engine keeps each key under a *row key*, which begins with a prefix of the key's bucket. FLUSHDB gives the
+    bucket a new prefix. Rows are *void* if no bucket has their prefix any more, because their bucket was flushed or dropped.
+    """
 
     def __init__(self, topology: Topology) -> None:
         self._topology = topology
@@ -177,7 +187,8 @@ class BucketCatalog:
     def apply_document(self) -> tuple[frozenset[bytes], frozenset[bytes]]:
         """Adds, updates and drops buckets to match the current topology document.
 
-        Returns two sets of row key prefixes: those whose rows a flush or a drop has just made void, and those that are new.
+        Returns two sets of row key prefixes. The first has the prefixes that have just gone out of use, so that their rows
+        are void. The second has the prefixes that have just come into use.
         """
         document = self._topology.document
         rules = document.all_buckets() if document else [BucketRules(number) for number in range(NUMBERED_BUCKETS)]
@@ -207,9 +218,10 @@ class BucketCatalog:
         return void, new
 
     def tell_watchers(self) -> None:
-        """Calls the watchers of all buckets, including dropped buckets, because what clients may do has changed.
+        """Calls the callbacks that are registered in `Bucket.watchers` of any bucket, even of a dropped bucket.
 
-        For example, users have other rights, or a bucket has become full or has room again.
+        Call it when something has changed what clients may do. For example, a user has got other rights, or a bucket has
+        become full.
         """
         for watcher in list(chain(self._of_dropped, *(bucket.watchers for bucket in self))):
             watcher()
@@ -240,7 +252,7 @@ class BucketCatalog:
         return ranges
 
     def memory_rules(self) -> dict[bytes, BucketRules]:
-        """Returns the rules of each bucket with the engine `memory`, by the prefix of its row keys."""
+        """Returns a dict from row key prefix to rules, for each bucket whose storage engine is `memory`."""
         return {bucket.prefix: bucket.rules for bucket in self._buckets.values() if bucket.rules.evicts}
 
     def __iter__(self) -> Iterator[Bucket]:
@@ -257,10 +269,13 @@ class BucketCatalog:
 
 
 def context_key(number: int, key: bytes) -> bytes:
-    """Returns the bytes that tie a causal context to a key: the key, preceded by the bucket's number unless that is 0."""
+    """Returns bytes that identify a key together with its bucket, and to which the key's causal contexts are tied.
+
+    The bytes are the bucket's `number` followed by the key. For bucket 0, they are the key alone.
+    """
     return number.to_bytes(BUCKET_NUMBER_BYTES, "big") + key if number else key
 
 
 def code_of(row_key: bytes) -> int:
-    """Returns the `Bucket.code` of the bucket that a row key belongs to: its number, shifted left by CODE_SHIFT."""
+    """Returns the bucket number with which a storage key begins, shifted left by CODE_SHIFT bits. This equals `Bucket.code`."""
     return int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big") << CODE_SHIFT

@@ -89,7 +89,9 @@ def find(document: Document, label: str) -> BucketRules | None:
 
 
 def is_name(label: str) -> bool:
-    """Returns whether the text is a valid name for a bucket. A number is not."""
+    """Returns whether `label` is a valid name for a bucket. A name begins with a lowercase letter, so a number is no valid
+    name.
+    """
     return _NAME.fullmatch(label) is not None
 
 
@@ -132,10 +134,10 @@ def create(document: Document, name: str, settings: Settings) -> Document | None
 
 
 def _new_rules(rules: BucketRules, settings: Settings) -> BucketRules:
-    """Returns a bucket's rules with the settings applied. Raises ChangeRefused if the resulting rules are invalid.
+    """Returns a bucket's `rules` with the `settings` applied. Raises ChangeRefused if the resulting rules are invalid.
 
-    If the settings change the engine, or make the bucket grouped, the defaults of that kind of bucket are applied first, and
-    the settings then override them.
+    Two settings bring defaults for other rules with them: a different storage engine, and `grouped`, which lets one
+    transaction span all keys of the bucket. These defaults are applied first, so explicit settings override them.
     """
     if settings.grouped and not is_grouped(rules.number):
         rules = structs.replace(rules, conditions="ordered", r=rules.r or STRONG.name, w=rules.w or STRONG.name)
@@ -153,10 +155,13 @@ def _new_rules(rules: BucketRules, settings: Settings) -> BucketRules:
 
 
 def _with_own_slots(document: Document, rules: BucketRules, grouped: bool) -> Document:
-    """Returns the next topology document, in which a new bucket has a number and a range of slots of its own.
+    """Returns the next topology document, with a new bucket that has these `rules` and a range of hash slots to itself.
 
-    The slots are empty, so their owners are chosen at once, without moves. Raises ChangeRefused if no range is free, while
-    other slots move, or while several owners of a slot are being filled.
+    The bucket gets an unused number. With `grouped`, it keeps all its keys in one slot. The bucket's slots hold no data yet,
+    so they get their owners at once.
+
+    Raises ChangeRefused if no range of slots is free, or while any slots move between nodes. It also does so if two owners of
+    a new slot have replaced lost nodes and are still copying their data.
     """
     if document.table.routes:
         raise ChangeRefused("slots are moving to other members: wait for them", again=True)
@@ -186,10 +191,13 @@ def _with_own_slots(document: Document, rules: BucketRules, grouped: bool) -> Do
 
 
 def change(document: Document, label: str, settings: Settings, is_empty: bool = False) -> Document | None:
-    """Returns the next topology document, in which a bucket has the new settings, or None if it has them already.
+    """Returns the next topology document, in which the bucket with the name or number `label` has these settings.
 
-    Some changes, such as another engine, need an empty bucket. They raise NeedsEmpty unless the caller has checked that, and
-    passes `is_empty`. Invalid settings raise ChangeRefused.
+    Returns None if the bucket has the settings already. Raises ChangeRefused if the bucket is unknown, or the settings are
+    invalid or cannot be applied now.
+
+    Some changes, such as a different storage engine, need an empty bucket. They raise NeedsEmpty unless `is_empty` is set.
+    The caller sets `is_empty` after it has checked that the bucket has no keys.
     """
     rules = _existing(document, label)
     _check_datacenters(document, settings.n)
@@ -224,10 +232,13 @@ def change(document: Document, label: str, settings: Settings, is_empty: bool = 
 
 
 def _with_other_copies(document: Document, rules: BucketRules, changed: BucketRules) -> Document:
-    """Returns the next topology document, in which a bucket has the rules `changed`, with another number of copies (N).
+    """Returns the next topology document, in which a bucket has another replication factor N.
 
-    If the cluster holds data, the slots get their new owners later, by moves. Raises ChangeRefused if the bucket follows the
-    N of bucket 0, or a change of the members is under way.
+    `rules` are the bucket's current rules, and `changed` its new rules. If the cluster holds data, the bucket's slots keep
+    their owners for now, and later documents move the slots.
+
+    Raises ChangeRefused if the bucket has no N of its own, but shares the slots and the N of bucket 0. It also does so while
+    a change of the members or of N is under way.
     """
     if copies_decided_by(rules.number) != rules.number:
         raise ChangeRefused(
@@ -256,16 +267,18 @@ def _check_datacenters(document: Document, n: Copies | None) -> None:
 
 
 def copies_decided_by(number: int) -> int:
-    """Returns the number of the bucket whose N applies to this bucket: its own number if it has its own slots, and otherwise
-    0.
+    """Returns the number of the bucket whose replication factor N applies to the bucket `number`.
+
+    A bucket that has a range of hash slots to itself has its own N, so the result is `number`. All other buckets share the
+    slots and the N of bucket 0, so the result is 0.
     """
     return 0 if own_range(number) is None else number
 
 
 def drop(document: Document, label: str) -> Document:
-    """Returns the next topology document, without the bucket. All rows of the bucket become void (T5).
+    """Returns the next topology document, without the bucket that has the name `label`. The bucket's data are given up (T5).
 
-    Raises ChangeRefused for an unknown bucket, and for the buckets 0 to 15.
+    Raises ChangeRefused for an unknown bucket, and for the buckets 0 to 15, which always exist.
     """
     rules = _existing(document, label)
     if rules.is_numbered:
@@ -274,17 +287,18 @@ def drop(document: Document, label: str) -> Document:
 
 
 def flush_all(document: Document) -> Document:
-    """Returns the next topology document, in which every bucket is flushed.
+    """Returns the next topology document, in which every bucket is empty, as after FLUSHALL.
 
-    Each bucket gets its next incarnation, a generation number that is part of its row keys, so its earlier rows no longer
-    count.
+    The document raises each bucket's *incarnation*, a counter that is part of the bucket's storage keys. So nodes no longer
+    find the data that were stored under the earlier incarnation.
     """
     return with_rules(document, [next_incarnation(rules) for rules in document.all_buckets()])
 
 
 def level_of(rules: BucketRules, default: Level = QUORUM) -> Level:
-    """Returns the bucket's consistency level for operations that name none. `default` supplies R or W where the rules have
-    none.
+    """Returns the consistency level that a bucket with these rules uses for operations that ask for no level.
+
+    If the rules leave R or W unset, the level `default` supplies the missing value.
     """
     return Level.of((rules.r or default.name).encode(), (rules.w or default.name).encode())
 
@@ -297,7 +311,10 @@ def _existing(document: Document, label: str) -> BucketRules:
 
 
 def with_settings(rules: BucketRules, settings: Settings) -> BucketRules:
-    """Returns the rules with each setting applied that is not None. Raises ChangeRefused if the resulting rules are invalid."""
+    """Returns a bucket's `rules`, updated with those fields of `settings` that are not None.
+
+    Raises ChangeRefused if the resulting rules are invalid.
+    """
     changes = {name: value for name, value in structs.asdict(settings).items() if value is not None}
     is_one_group = changes.pop("grouped", is_grouped(rules.number))
     changed = structs.replace(rules, **changes)

@@ -59,7 +59,7 @@ def requested_change(document: Document) -> RequestedChange:
 
 
 def count_slots(document: Document) -> tuple[Counter[NodeId], Counter[NodeId]]:
-    """Returns two counts of the slots that each member owns: now, and after all planned moves."""
+    """Returns two counters of hash slots by member: the slots that each member owns now, and those after all planned moves."""
     now = Counter[NodeId]()
     planned = Counter[NodeId]()
     for number, count in document.route_sizes.items():
@@ -70,10 +70,11 @@ def count_slots(document: Document) -> tuple[Counter[NodeId], Counter[NodeId]]:
 
 
 def preview(document: Document, added: int, leaving: Iterable[str], weights: Iterable[tuple[str, float]]) -> Preview:
-    """Returns what would move if `added` new members joined, the named members left, and the weights changed. It changes
-    nothing.
+    """Returns which slots would move if `added` new members joined, the members in `leaving` left, and the `weights` were
+    set.
 
-    It takes about a second, and raises ChangeRefused where the change itself would be refused.
+    Members are given by their names. The call changes nothing, and takes about a second. Raises ChangeRefused if the cluster
+    holds no data yet, or would refuse the change itself.
     """
     if not document.formed:
         raise ChangeRefused("the cluster holds no data yet, so no slot would have to move")
@@ -89,14 +90,20 @@ def preview(document: Document, added: int, leaving: Iterable[str], weights: Ite
 
 
 def preview_regrouping(document: Document) -> Preview:
-    """Returns what `ringwise regroup` would move, without changing anything. Raises ChangeRefused if it would be refused."""
+    """Returns which slots the command `ringwise regroup` would move, without changing anything.
+
+    That command reassigns slots, so that there are fewer distinct sets of owners. Raises ChangeRefused if the command would
+    be refused.
+    """
     return _compare(document, document, regrouped_owners(document))
 
 
 def _compare(document: Document, changed: Document, after: Owners) -> Preview:
-    """Returns the moves and figures that lead from the owners in `document` to the owners `after`.
+    """Returns a `Preview` of a change of owners: which slots would move, and the balance and risk of data loss before and
+    after.
 
-    `changed` is a document with the members after the change, in which leaving members have the weight 0.
+    `document` is the current topology document. `after` has the owners of each slot after the change. `changed` is a document
+    with the members after the change, in which leaving members have the weight 0.
     """
     present, members = ([member for member in each.members if member.weight] for each in (document, changed))
     before = document.owners()
@@ -123,9 +130,10 @@ def _compare(document: Document, changed: Document, after: Owners) -> Preview:
 
 
 def _new_member(document: Document, number: int) -> Member:
-    """Returns an imaginary new member for a preview, in the rack that has the fewest members.
+    """Returns an imaginary member, with which a join can be previewed. `number` tells several imaginary members apart.
 
-    It is on the members' host if they all share one, and otherwise on a host of its own.
+    The member is in the rack that has the fewest members. If all members of the document share one host, it is on that host
+    too. Otherwise it has a host of its own.
     """
     members = document.members
     racks = Counter((member.dc, member.rack) for member in members)

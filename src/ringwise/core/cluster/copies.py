@@ -30,9 +30,11 @@ def copies_in(n: Copies, datacenter: str) -> int:
 
 
 def least_copies(n: Copies) -> int:
-    """Returns the fewest copies that this N gives a key in the whole cluster, provided that there are enough members.
+    """Returns the fewest copies that the replication factor `n` gives a key in the whole cluster, if there are enough
+    members.
 
-    A plain number applies to every data centre, so it is the result. Numbers for named data centres are added up.
+    If `n` is a number, each data centre keeps `n` copies, so the result is `n`. If `n` maps data centres to numbers, the
+    result is the sum of these numbers.
     """
     return n if isinstance(n, int) else sum(n.values())
 

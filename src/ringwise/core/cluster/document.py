@@ -79,7 +79,9 @@ class Member(msgspec.Struct, array_like=True, frozen=True):
 
 
 class BucketRules(msgspec.Struct, array_like=True, frozen=True):
-    """The rules of a bucket. All owners need the same ones, so they are in the document (T2)."""
+    """The rules of a bucket, which is a namespace of keys. All nodes need the same rules, so the topology document has them
+    (T2).
+    """
 
     number: int = 0
     name: str = ""
@@ -112,9 +114,10 @@ class BucketRules(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def is_numbered(self) -> bool:
-        """Returns whether clients know this bucket as one of the buckets 0 to 15.
+        """Returns whether clients know this bucket by one of the numbers 0 to 15, as in Redis's SELECT.
 
-        If such a bucket has got slots of its own, it has another `number`, and its old number as its `name`.
+        The field `number` cannot tell this. A bucket gets a new `number` when it is given hash slots of its own. Its `name`
+        then holds the number that clients know.
         """
         return self.label.isdigit()
 
@@ -125,7 +128,10 @@ class BucketRules(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Route(NamedTuple):
-    """The current owners of a slot, the lists of owners that it will go through, and the phase of its next move (T4)."""
+    """The current owners of a slot, the lists of owners that the slot will go through, and the phase of its next move (T4).
+
+    A *move* takes the slot from one list of owners to the next.
+    """
 
     lists: tuple[PreferenceList, ...]  # the present one, and then those that follow one after another
     phase: int = PLANNED  # of the next move
@@ -157,7 +163,10 @@ class Table(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Changes:
-    """Maps each slot to the epoch that last changed its owners. It is built from runs of (number of slots, epoch)."""
+    """Maps each slot to the topology epoch in which the slot's owners last changed.
+
+    It is built from a run-length encoding: pairs of (number of adjacent slots, their epoch).
+    """
 
     def __init__(self, runs: Sequence[tuple[int, int]]) -> None:
         self._runs = runs
@@ -211,9 +220,13 @@ class User(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
-    """The topology document of one epoch: the cluster's members, the owners of each slot, and the rules of the buckets.
+    """The topology document: the cluster's members, the owners of each hash slot, and the rules of the buckets.
 
-    It is immutable. `dict=True` makes room for the cached properties.
+    It is immutable, and each change makes a new document with the next *epoch*. Its *format* is a version number, which rises
+    when all members run a release that knows the newer format. A *bucket* is a namespace of keys. A slot's *route* is its
+    current preference list, followed by the lists that planned moves will give it.
+
+    `dict=True` makes room for the cached properties.
     """
 
     format: int
@@ -279,24 +292,28 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         return document
 
     def successor(self, **changes: Any) -> Document:
-        """Returns a copy of this document with the next epoch and the given fields changed.
+        """Returns a copy of this document that has the next epoch, and the field values in `changes`.
 
-        Unless `format` is given, the format is raised to at least that of the previous release.
+        A format older than FORMAT_BEFORE, the format of the previous release, is raised to FORMAT_BEFORE, unless `changes`
+        sets `format`.
         """
         changes.setdefault("format", max(self.format, FORMAT_BEFORE))
         return msgspec.structs.replace(self, epoch=self.epoch + 1, **changes)
 
     @property
     def takes_writes(self) -> bool:
-        """Returns whether owners may apply writes: the cluster is formed, and has at least the format of the previous
-        release.
+        """Returns whether nodes may apply writes under this document.
 
-        Under an older format, a member may still run a version that would misread the records of this version (T6).
+        The cluster must be *formed*, which means that its first members have agreed on the owners of the slots. The document
+        must also have at least the format of the previous release. Under an older format, a member may still run a release
+        that would misread what this release stores (T6).
         """
         return self.formed and self.format >= FORMAT_BEFORE
 
     def allows(self, feature: Format) -> bool:
-        """Returns whether all members know the feature, so that nodes may send and store what it has introduced (T6)."""
+        """Returns whether the document's format includes the feature. If so, all members know the feature, and may use it
+        (T6).
+        """
         return self.format >= feature
 
     @property
@@ -318,9 +335,9 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
 
     @cached_property
     def empty_joiners(self) -> set[NodeId]:
-        """Returns the ids of the members that are joining, and serve no slot yet.
+        """Returns the ids of the members that are joining, and answer reads for no slot yet.
 
-        They are not used as fallback nodes, so no acknowledged write depends on them (T4).
+        These members take no writes in place of owners that are down, so no acknowledged write depends on them (T4).
         """
         before = dict(self.settled)
         joining = {each.id for each in self.members if before and each.weight and each.id not in before}
@@ -338,8 +355,10 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
 
     @property
     def waits_for_survivors(self) -> list[Member]:
-        """Returns the members that still have to share their records with the other surviving owners, after owners were
-        removed (T7).
+        """Returns the members that still have to send their records to the other owners of their slots (T7).
+
+        Some removals of members demand this exchange, such as the removal of a data centre. Afterwards, a write may be left
+        on too few of a slot's remaining owners.
         """
         waiting = set(self.survivors) - self.former_ids
         return [member for member in self.members if member.id in waiting]
@@ -363,8 +382,10 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
 
     @cached_property
     def routes(self) -> tuple[Route, ...]:
-        """Returns the distinct routes of the slots: first a route for each preference list, and then the routes of moving
-        slots.
+        """Returns the routes to which `numbers` refers, each once.
+
+        First comes a route without moves for each preference list of `lists`. The routes with planned or running moves
+        follow.
         """
         lists = self.lists()
         moving = [Route(tuple(map(lists.__getitem__, each.lists)), each.phase) for each in self.table.routes]
@@ -414,7 +435,10 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         return next((rules for rules in self.all_buckets() if rules.number == number), None)
 
     def bucket(self, number: int) -> BucketIncarnation:
-        """Returns the number and current incarnation of a bucket, from which its row keys are built. The bucket must exist."""
+        """Returns a bucket's number and *incarnation*, a counter that FLUSHDB raises. The bucket must exist.
+
+        These two values form the prefix of the bucket's keys in the storage engine.
+        """
         rules = self.rules(number)
         assert rules is not None
         return BucketIncarnation(number, rules.incarnation)
@@ -450,8 +474,9 @@ def pack_numbers(numbers: Sequence[int]) -> bytes:
 
 
 def epoch_of(data: bytes) -> int:
-    """Returns the epoch of an encoded topology document without decoding the rest. Raises TopologyDamaged if it is no
-    document.
+    """Returns the epoch of an encoded topology document, without decoding the document's other fields.
+
+    Raises TopologyDamaged if `data` is no topology document.
     """
     try:
         return _head_decoder.decode(data).epoch

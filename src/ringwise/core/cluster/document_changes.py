@@ -58,7 +58,10 @@ class ChangeRefused(Exception):
 
 
 def first_document(cluster: bytes, member: Member, buckets: Sequence[BucketRules] = (BucketRules(),)) -> Document:
-    """Returns the topology document of epoch 1, for a new cluster that has one member and is not formed yet (T3)."""
+    """Returns the first topology document of a new cluster, which has the id `cluster` and the single member `member` (T3).
+
+    The document has epoch 1. It allows no writes until `form` has been applied.
+    """
     buckets = sorted(buckets, key=lambda rules: rules.number)
     empty = Document(FORMAT, cluster, 0, False, [], [], buckets, Table([b""], bytes(2 * SLOTS), [(SLOTS, 0)]))
     member = _with_name(empty, member)
@@ -67,19 +70,21 @@ def first_document(cluster: bytes, member: Member, buckets: Sequence[BucketRules
 
 
 def join(document: Document, member: Member, waiting: Sequence[Member] = ()) -> Document | None:
-    """Returns the next topology document, in which a node has joined or a member has a new address, or None if nothing
-    changes.
+    """Returns the next topology document, in which the node `member` is a member at its present address.
 
-    A node with the name of a member, but another id, claims to succeed that member, whose data directory is lost. In a formed
-    cluster, it replaces the member only after `declare_lost`. While the cluster is forming, it replaces the member if it has
-    the same address, because the old process cannot be running then. Another address means that two nodes have the same name
-    by mistake.
+    Returns None if nothing changes. A node without a name gets one here. That name is unique, because Paxos decides on the
+    document.
 
-    Raises ChangeRefused for such a conflict of names, and for others: the node is a former member, has the address of another
-    member, has changed its name or data centre, or is invalid or has no room in the cluster.
+    A cluster is *forming* until its first write. A forming cluster admits the `waiting` nodes in the same document, because
+    it has to assign all slots anew for each document.
 
-    A node without a name gets one here, which is unique because Paxos decides on the document. While the cluster is forming,
-    the `waiting` nodes join in the same document, because each document needs a plan of all slots.
+    A node may have the name of a member, but another id. It then claims to replace that member, whose data directory is lost.
+    A forming cluster allows this if both have the same address, because the member's process cannot be running then.
+    Different addresses mean that two nodes have the same name by mistake. Any other cluster allows the replacement only after
+    `declare_lost`.
+
+    Raises ChangeRefused if a replacement is not allowed, or the cluster is full. It also refuses a node that is invalid, is a
+    former member, has the address of another member, or has changed its name or data centre.
     """
     member = _with_name(document, member)
     _check(member)
@@ -129,10 +134,12 @@ def join(document: Document, member: Member, waiting: Sequence[Member] = ()) -> 
 
 
 def raise_format(document: Document) -> Document | None:
-    """Returns the next topology document with a newer format, or None if it already has this version's format (T6).
+    """Returns the next topology document with a newer *format*, the version number that says which features nodes may use
+    (T6).
 
-    A document whose format is older than that of the previous release is raised only to that release's format, because this
-    much is allowed even while members are down. A later call raises it to this version's format.
+    Returns None if the document has the format of this release already. A format older than that of the previous release is
+    raised only to the previous release's format, because that much is allowed even while members are down. A later call then
+    raises it to the format of this release.
     """
     if document.format < FORMAT_BEFORE:
         return document.successor()
@@ -144,17 +151,19 @@ def raise_format(document: Document) -> Document | None:
 
 
 def form(document: Document) -> Document | None:
-    """Returns the next topology document, marked as formed so that owners apply writes, or None if they already do (T3).
+    """Returns the next topology document, which marks a new cluster as *formed*: ready to apply writes (T3).
 
-    The owners stay the same. The format is raised to one under which this version may write (T6).
+    Returns None if the document allows writes already. The slots keep their owners. If the document's format version is too
+    old for this release to write under, the format is raised, too (T6).
     """
     return None if document.takes_writes else document.successor(formed=True)
 
 
 def flush(document: Document, number: int) -> Document:
-    """Returns the next topology document, in which the bucket is empty, because it has its next incarnation (T5).
+    """Returns the next topology document, in which the bucket with this number is empty, as after FLUSHDB (T5).
 
-    All rows of earlier incarnations are void. Raises ChangeRefused if the bucket was dropped.
+    The document raises the bucket's *incarnation*, a counter that is part of the bucket's storage keys. So nodes no longer
+    find the data that were stored under the earlier incarnation. Raises ChangeRefused if the bucket was dropped.
     """
     rules = document.rules(number)
     if rules is None:
@@ -169,15 +178,18 @@ def next_incarnation(rules: BucketRules) -> BucketRules:
 
 
 def with_rules(document: Document, changed: Sequence[BucketRules]) -> Document:
-    """Returns the next topology document, with these buckets' rules added or replaced."""
+    """Returns the next topology document, with the bucket rules in `changed`. They replace any rules with the same bucket
+    number.
+    """
     rules = {each.number: each for each in (*document.buckets, *changed)}
     return document.successor(buckets=[rules[number] for number in sorted(rules)])
 
 
 def bootstrapped(document: Document, node: NodeId) -> Document | None:
-    """Returns the next topology document, in which a replacement node that has copied all its data is an ordinary owner.
+    """Returns the next topology document, in which `node` is no longer *bootstrapping*, and so counts as an ordinary owner.
 
-    Returns None if the node is not bootstrapping.
+    A node is bootstrapping while it copies the data of a lost member that it has replaced. Returns None if `node` is not
+    bootstrapping.
     """
     if node not in document.bootstrapping:
         return None
@@ -185,9 +197,11 @@ def bootstrapped(document: Document, node: NodeId) -> Document | None:
 
 
 def check_no_bootstrap(document: Document, lost: Collection[NodeId]) -> None:
-    """Raises ChangeRefused if a node that shares a slot with the `lost` members is itself still being filled with data.
+    """Raises ChangeRefused if one of the `lost` members shares a slot with a node that has replaced a member and still lacks
+    data.
 
-    With two empty owners, a majority could lack an acknowledged write (T4).
+    Replacing the lost member too would give the slot two owners without data. A majority of the slot's owners could then lack
+    an acknowledged write (T4).
     """
     filling = set(document.bootstrapping).difference(lost)
     if filling:
@@ -202,12 +216,14 @@ def check_no_bootstrap(document: Document, lost: Collection[NodeId]) -> None:
 
 
 def _replace(document: Document, old: Member, member: Member) -> Document:
-    """Returns the next topology document, in which an empty node has the slots, weight, rack and vote of the lost member
-    `old`.
+    """Returns the next topology document, in which the empty node `member` replaces the lost member `old`.
 
-    The table refers to members by index, so its lists stay as they are. The slots get the new epoch in `changed`, which makes
-    owners refuse frames from nodes that do not know the document yet (T5). Raises ChangeRefused while slots move, or another
-    owner of these slots is being filled.
+    The new member takes over the slots, the weight and the rack of `old`, and its vote on topology changes. The document
+    marks these slots as changed in its epoch. So the slots' owners refuse requests from nodes that still have an older
+    document (T5).
+
+    Raises ChangeRefused while any slots move, or while another owner of these slots is still copying its data after a
+    replacement.
     """
     check_no_bootstrap(document, [old.id])
     if document.table.routes:
@@ -215,7 +231,7 @@ def _replace(document: Document, old: Member, member: Member) -> Document:
     epoch = document.epoch + 1
     index = document.members.index(old)
     members = list(document.members)
-    members[index] = _with_labels(member, old)
+    members[index] = _with_labels(member, old)  # The table refers to members by index, so its lists stay as they are.
     lists = [indexes(raw) for raw in document.table.lists]
     pairs = zip(document.numbers, document.changed(), strict=True)
     changed = [epoch if index in lists[number] else since for number, since in pairs]
@@ -234,9 +250,10 @@ def _replace(document: Document, old: Member, member: Member) -> Document:
 
 
 def _with_newcomers(document: Document, members: list[Member], waiting: Sequence[Member]) -> list[Member]:
-    """Returns `members` plus each waiting node that is valid, and shares no id, name or address with a member.
+    """Returns `members`, followed by those of the `waiting` nodes that can join the cluster without a conflict.
 
-    The other waiting nodes get their answer from their own call of `join`.
+    A node is left out if it is invalid, is a former member, finds no room in the cluster, or shares its id, name or address
+    with a member. Such a node gets its answer later, when `join` handles the node's own request.
     """
     for each in waiting:
         new = _with_name(msgspec.structs.replace(document, members=members), each)
@@ -258,10 +275,14 @@ def _check_room(members: Sequence[Member], newcomer: Member) -> None:
 
 
 def _with_name(document: Document, member: Member) -> Member:
-    """Returns the member with a name, choosing one if it has none.
+    """Returns `member` unchanged if it has a name, and otherwise a copy with a name.
 
-    The first of these applies: the name that the document has for its id; the name of the member at its address; the name of
-    a lost member in its data centre, preferably of its host and rack; the first free name of n1, n2, n3 …
+    The name is the first of these that exists:
+
+    * the name of the document's member with the same id;
+    * the name of the document's member with the same address;
+    * the name of a member of the same data centre that was declared lost, preferably one with the same host and rack;
+    * the first unused name of n1, n2, n3 …
     """
     if member.name:
         return member
@@ -278,7 +299,9 @@ def _with_name(document: Document, member: Member) -> Member:
 
 
 def _with_labels(member: Member, old: Member) -> Member:
-    """Returns `member` with the weight and rack of `old`, for which the table of owners was planned."""
+    """Returns `member` with the weight and rack of `old`, whose place it takes. The slots were assigned for that weight and
+    rack.
+    """
     return msgspec.structs.replace(member, weight=old.weight, rack=old.rack)
 
 
@@ -296,18 +319,20 @@ def _check(member: Member) -> None:
 
 
 def change_members(document: Document, members: list[Member], **changes: Any) -> Document:
-    """Returns the next topology document of a formed cluster, with other members or weights, and with any further `changes`.
+    """Returns the next topology document of a cluster that holds data, with `members` as its members.
 
-    It remembers the earlier weights for `abort`. The owners stay as they are, until slot_moves.py plans the moves.
+    `changes` sets further fields of the document. The document remembers the earlier members and weights, so that `abort` can
+    return to them. The slots keep their owners until slot_moves.py plans their moves.
     """
     settled = document.settled or [(member.id, member.weight) for member in document.members]
     return document.successor(members=members, settled=settled, unplanned=True, **changes)
 
 
 def with_planned_table(document: Document, members: list[Member]) -> Document:
-    """Returns the next topology document with these members, and with owners and voters chosen anew.
+    """Returns the next topology document, with these members and a new assignment of all slots to them.
 
-    It is only for a cluster that is still forming, and so has no data to move.
+    The *voters*, the members that decide on topology changes, are chosen anew too. No data are moved, so use it only for a
+    cluster that has not taken writes yet.
     """
     owners = plan_owners(document, members, None)
     pairs = zip(owners, document.owners(), document.changed(), strict=True)
@@ -322,9 +347,11 @@ def plan_owners(
     present: Sequence[PreferenceList] | None,
     planner: Callable[[Sequence[Member], Copies, Sequence[PreferenceList] | None, int], list[PreferenceList]] = plan,
 ) -> list[PreferenceList]:
-    """Returns the owners that each slot should have with these members, including the slots of buckets that have their own.
+    """Returns the preference list that each slot should have if the cluster consists of `members`.
 
-    `present` lists the owners that have the data now, so that few slots move. It is None if there are no data.
+    The result also covers the additional slots that some buckets have to themselves. `present` has each slot's current
+    owners, which stay as far as possible, so that few slots move. `present` is None if the cluster holds no data. `planner`
+    computes the lists for one range of slots.
     """
     owners = planner(members, document.replicas, present and present[:SLOTS], SLOTS)
     copies = {own_range(rules.number): rules.n for rules in document.buckets}
@@ -335,7 +362,10 @@ def plan_owners(
 
 
 def make_table(members: Sequence[Member], owners: Sequence[PreferenceList], changed: Sequence[int]) -> Table:
-    """Returns a table in which no slot moves, from each slot's owners and the epoch in which they last changed."""
+    """Returns the encoded table of slot owners for a topology document in which no slot moves.
+
+    For each slot, `owners` has its preference list, and `changed` has the epoch in which that list last changed.
+    """
     number = {nodes: index for index, nodes in enumerate(dict.fromkeys(owners))}
     return make_table_of_routes(
         members, [Route((nodes,)) for nodes in number], list(map(number.__getitem__, owners)), changed
@@ -345,9 +375,11 @@ def make_table(members: Sequence[Member], owners: Sequence[PreferenceList], chan
 def make_table_of_routes(
     members: Sequence[Member], routes: Sequence[Route], numbers: Sequence[int], changed: Sequence[int]
 ) -> Table:
-    """Packs routes into a table for the topology document, leaving out the routes that no slot uses.
+    """Returns the encoded table of slot owners for a topology document in which slots may move.
 
-    For each slot, `numbers` has the index of its route, and `changed` the epoch in which its owners last changed.
+    A *route* is a slot's current preference list, followed by the lists that planned moves will give the slot. For each slot,
+    `numbers` has the index of its route in `routes`, and `changed` has the epoch in which its owners last changed. The table
+    leaves out the routes that no slot uses.
     """
     used = list(dict.fromkeys(routes[number] for number in sorted(set(numbers))))
     lists = list(dict.fromkeys(nodes for route in used for nodes in route.lists))

@@ -23,7 +23,8 @@ from ringwise.core.turn_clock import TurnClock
 class Forming:
     """Holds back this node's operations, in order, until the cluster is formed and the node knows that it may serve.
 
-    A cluster is *formed* when its members have agreed on the owners. The first write proposes that.
+    A new cluster is *formed* when its members have agreed on the owners of the slots. The first write makes the node propose
+    this agreement.
     """
 
     def __init__(self, paxos: Paxos, topology: Topology, config: NodeConfig, now: TurnClock) -> None:
@@ -39,15 +40,18 @@ class Forming:
         self.resume()
 
     def set_dialing(self, is_dialing: bool) -> None:
-        """Records whether this node has yet to try its links to some members. Operations wait until it has tried all links."""
+        """Records whether this node has yet to make a first attempt to connect to some member. Operations wait while that is
+        so.
+        """
         self._is_dialing = is_dialing
         self.resume()
 
     def observe_epoch(self, epoch: int) -> None:
-        """Notes another member's epoch, and holds this node's operations back if that epoch is far ahead of its own.
+        """Holds this node's operations back if `epoch`, the topology version that another member reports, is far ahead of
+        this node's.
 
-        Such an epoch belongs to a topology document that was imposed without a vote, and which may have removed this node
-        (T8). The operations wait until that document has arrived.
+        The epoch jumps so far only when an operator has forced a topology change without a vote. That change may have removed
+        this node (T8). So the operations wait until this node has received the new topology.
         """
         if self._topology.epoch and epoch >= self._topology.epoch + IMPOSED_EPOCHS // 2:
             self._imposed_epoch = epoch
@@ -56,7 +60,7 @@ class Forming:
     def wait(self, operation: Callable[[], None], sink: Sink, index: int) -> None:
         """Queues an operation until the node may serve, and proposes to form the cluster if that is needed.
 
-        If the queue is full or the proposal fails, the error goes to `sink` under `index`.
+        If the queue is full or the proposal fails, it calls `sink.failed(index, error)` instead of the operation.
         """
         if len(self.waiting) >= self._config.forming_queue_max:
             sink.failed(index, Overloaded("forming", self._config.forming_queue_max))
@@ -69,9 +73,10 @@ class Forming:
             self._paxos.propose(self._form, self._decided, now_ms, now_ms + self._config.request_timeout_ms)
 
     def resume(self) -> None:
-        """Works out again whether reads and writes must wait, and runs the queued operations if reads no longer have to.
+        """Recomputes whether new reads and writes must wait. If reads need not wait, it runs all queued operations in their
+        order.
 
-        So the queued operations run before any newer ones. A write that still has to wait queues itself again.
+        It runs them at once, so no newer operation overtakes them. A write that still has to wait queues itself again.
         """
         is_unformed = bool(self._topology.epoch) and not self._takes_writes
         self.holds_reads = self.is_unsure or (is_unformed and self._is_proposing)
@@ -93,9 +98,11 @@ class Forming:
 
     @property
     def is_unsure(self) -> bool:
-        """Returns whether this node cannot yet rule out that it runs on a copied directory, or was removed from the cluster.
+        """Returns whether this node cannot tell yet that it is a rightful member of its cluster.
 
-        Changes of the topology then have to wait, as reads and writes do.
+        That is so until the node has tried to connect to all members, which would notice if it ran on a copy of a data
+        directory. It is also so while the node waits for a forced topology change, which may have removed it. Reads, writes
+        and topology changes have to wait meanwhile.
         """
         epoch = self._topology.epoch
         return bool(epoch) and (self._is_dialing or epoch + IMPOSED_EPOCHS // 2 <= self._imposed_epoch)

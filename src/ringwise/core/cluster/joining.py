@@ -34,8 +34,10 @@ class _Vote(NamedTuple):
 
 
 class Joining:
-    """Decides whom an empty node asks for admission, and whether it founds a new cluster because the other empty nodes vote
-    for it.
+    """Decides which nodes an empty node asks for admission to a cluster, and whether the empty node founds a new cluster.
+
+    An *empty* node belongs to no cluster yet. Its *seeds* are the addresses in its option `--join`. If all seeds are empty
+    too, each node's Join request is also a *vote* that the seed with the least node id should found the cluster.
     """
 
     def __init__(self, me: NodeId) -> None:
@@ -47,10 +49,10 @@ class Joining:
         self._votes: dict[tuple[str, int], _Vote] = {}  # by address, so that a node that is emptied again counts once
 
     def observe(self, seeds: Sequence[NodeId], callers: Sequence[NodeId], now_ms: float) -> None:
-        """Records which node answers at each seed address, and at the address of each member that has dialled this node
-        (`callers`).
+        """Records which nodes this node can reach at present, and drops the votes that have expired.
 
-        An id of b"" means that nobody answers there. Votes that have expired are dropped.
+        `seeds` has the id of the node that answers at each seed address. `callers` has the id of the node that answers at the
+        address of each cluster member that has connected to this node. An id of b"" means that nobody answers.
         """
         self._seeds = seeds
         self._callers = callers
@@ -59,17 +61,23 @@ class Joining:
         self._votes = {address: vote for address, vote in self._votes.items() if now_ms - vote.at_ms < VOTE_MS}
 
     def trusts(self, sender: NodeId) -> bool:
-        """Returns whether this node may accept its first topology document from the sender.
+        """Returns whether this node may accept its first topology document, and so its membership in a cluster, from
+        `sender`.
 
-        The sender must be a seed or a member that has dialled this node, unless this node has no seeds.
+        A node without seeds trusts any sender. Other nodes trust only their seeds, and cluster members that have connected to
+        them.
         """
         return not self._seeds or sender in self._seeds or sender in self._callers
 
     def requests(self, member: Member, nodes: int, now_ms: float) -> list[tuple[NodeId, Join]]:
-        """Returns the Join requests that are due now, each with its receiver.
+        """Returns the Join requests that this node should send now, as pairs of (receiver, request). `member` describes this
+        node.
 
-        One goes to a seed, and the seeds take turns. Once all seeds answer, another goes to the seed with the least id, as a
-        vote for it to found the cluster. `nodes` is the number of processes for which this node votes (`--processes`).
+        One request goes to a seed, which changes every few seconds. If this node is a seed itself, it also tries the cluster
+        members that have connected to it. Once all seeds answer, a second request goes to the seed with the least id, as a
+        vote.
+
+        `nodes` is the number of processes on this host (`--processes`) for which the vote counts.
         """
         if self._began_ms is None or now_ms < self._ask_ms:
             return []
@@ -90,12 +98,14 @@ class Joining:
             self._votes[request.member.host, request.member.peer_port] = _Vote(request, now_ms)
 
     def founders(self, expected: int, nodes: int, now_ms: float) -> list[Member] | None:
-        """Returns the nodes that have voted for this node, seeds first, if this node should found the cluster now, and else
-        None.
+        """Returns the nodes that have voted for this node, seeds first, if this node should found the cluster now. Else
+        returns None.
 
-        It founds if it is the seed with the least id, it has waited for LISTEN_MS, no member of a cluster has dialled it, and
-        all other seeds have voted. Also, the voters and this node together must have at least `expected` processes, of which
-        this node has `nodes`.
+        This node should found the cluster if all of these hold:
+
+        * It is the seed with the least id, and all other seeds have voted for it.
+        * It has waited for LISTEN_MS, and no member of an existing cluster has connected to it.
+        * Its own `nodes` processes and the processes of its voters are at least `expected` in total.
         """
         view = self._view()
         if view[:1] != [self._me] or self._callers or self._began_ms is None or now_ms - self._began_ms < LISTEN_MS:

@@ -33,10 +33,11 @@ NO_DISK_MARK = DiskMark(b"", 0)
 
 
 class Lineage(msgspec.Struct, array_like=True, frozen=True):
-    """What a data directory stores about its own history, and about those of the other members.
+    """The history of a member's data directory, by which peers can tell that directory from an outdated copy.
 
-    The history consists of *disk marks*: values of a counter that a member saves every few seconds and tells its peers. A
-    *run* is an unbroken series of disk marks with one random id, which ends at the latest when the process does.
+    The history consists of *disk marks*: values of a counter that the member saves every few seconds and then tells its
+    peers. A *run* is an unbroken series of disk marks with one random id. A restart always begins a new run. A lineage also
+    stores the last disk mark that each other member has told.
     """
 
     runs: tuple[DiskMark, ...] = ()  # It has the last disk mark of each run, with the oldest first.
@@ -48,18 +49,19 @@ class Lineage(msgspec.Struct, array_like=True, frozen=True):
         return self.runs[-1] if self.runs else NO_DISK_MARK
 
     def contains(self, disk_mark: DiskMark) -> bool:
-        """Returns whether the disk mark is part of this directory's history. A disk mark older than all remembered runs
-        counts as part.
+        """Returns whether the disk mark is part of this directory's history.
+
+        The lineage forgets its oldest runs. A disk mark that is older than all remembered runs cannot be checked, and gives
+        True.
         """
         return disk_mark.counter <= self.forgotten or any(
             last.run == disk_mark.run and disk_mark.counter <= last.counter for last in self.runs
         )
 
     def accepts(self, member: NodeId, lineage: Lineage) -> bool:
-        """Returns whether `lineage`, which claims to be that of `member`, includes the last disk mark that this directory has
-        heard from it.
+        """Returns whether a peer's `lineage` contains the last disk mark that this node has heard from `member`.
 
-        False means that `lineage` belongs to an outdated copy of the member's directory.
+        The peer claims to be `member`. False means that the peer runs on an outdated copy of that member's directory.
         """
         return lineage.contains(self.known.get(member, NO_DISK_MARK))
 
@@ -122,9 +124,12 @@ class Overtaken(Undecided):
 
 
 def may_begin_run(me: NodeId, answered: Collection[NodeId], datacenter_of: Mapping[NodeId, str]) -> bool:
-    """Returns whether the member `me` may begin a new run, that is, a new series of disk marks.
+    """Returns whether enough peers have `answered` for the member `me` to begin a new run of disk marks.
 
-    It may if it and the peers that have `answered` are a majority of all members, or of the members in its data centre. That
+    A *disk mark* is a counter value that a member saves and tells its peers, so that they can recognize outdated copies of
+    its data directory. A *run* is an unbroken series of disk marks.
+
+    `me` and the answering peers must be a majority of all members, or of the members in the data centre of `me`. That
     majority must include at least one peer.
     """
     local = {member for member, datacenter in datacenter_of.items() if datacenter == datacenter_of[me]}
@@ -133,11 +138,14 @@ def may_begin_run(me: NodeId, answered: Collection[NodeId], datacenter_of: Mappi
 
 
 def compare(me: NodeId, mine: Lineage, peer: NodeId, theirs: Lineage) -> tuple[type[Copy], NodeId] | None:
-    """Compares the histories of two nodes' directories, to find out whether one of them is a copy.
+    """Checks whether the node `me` or the node `peer` runs on a copy of a data directory, from their histories `mine` and
+    `theirs`.
 
-    Returns None if neither is, and otherwise the kind of copy and the id of the node that runs on it. A directory that lacks
-    a disk mark which the other node has heard from its member is `Outdated`. If both directories lack one, each node calls
-    the other `Forked`. In all other cases, both nodes get the same answer.
+    Each member regularly saves a counter value, a *disk mark*, and tells it to its peers. A history is outdated if it lacks
+    the last disk mark that the other node has heard from that member.
+
+    Returns None if neither history is outdated. Returns (`Outdated`, the node with that history) if one is. Returns
+    (`Forked`, `peer`) if both are, because the nodes then belong to two copies of one cluster.
     """
     accepts = mine.accepts(peer, theirs)
     is_accepted = theirs.accepts(me, mine)

@@ -21,10 +21,10 @@ class Loss(NamedTuple):
 
 
 def losses(document: Document, lost: Collection[NodeId]) -> list[Loss]:
-    """Returns how many slots would have no copy, or no majority of their copies, without the `lost` members.
+    """Counts the slots that would have no copy, or no majority of their copies, if the `lost` members were gone.
 
-    There is one entry for bucket 0, and one for each bucket with slots of its own. Removed members and members that are still
-    being filled count as lost, too.
+    The first entry covers the slots that bucket 0 shares with most other buckets. Each bucket with a range of slots to itself
+    has a further entry. Removed members count as lost too, and so do replacement nodes that are still copying their data.
     """
     empty = document.former_ids.union(lost, document.bootstrapping)
     datacenter_of = {member.id: member.dc for member in document.members}
@@ -53,15 +53,15 @@ def losses(document: Document, lost: Collection[NodeId]) -> list[Loss]:
 
 
 def has_only_copy(document: Document, members: Collection[NodeId]) -> bool:
-    """Returns whether these members hold the only copies of some slot."""
+    """Returns whether some slot would have no complete copy left if these members were gone."""
     return any(loss.without_copy for loss in losses(document, members))
 
 
 def needs_recovery(document: Document, lost: Collection[NodeId]) -> bool:
-    """Returns whether too many members are lost to replace them one by one.
+    """Returns whether so many members are `lost` that empty nodes cannot replace them one by one.
 
-    That is so if no majority of the voters is left, or if the replacements of a slot's owners would wait for each other's
-    data.
+    That is so if no majority is left of the *voters*, the members that decide on topology changes. It is also so if a slot
+    has lost so many owners that a replacement would find too few owners from which to copy the slot.
     """
     gone = set(lost)
     if len(set(document.voters) - gone) < document.majority():
@@ -74,11 +74,11 @@ def needs_recovery(document: Document, lost: Collection[NodeId]) -> bool:
 
 
 def can_replace(document: Document, lost: Collection[NodeId]) -> bool:
-    """Returns whether empty nodes could replace these lost members, and then be filled with data.
+    """Returns whether empty nodes could replace the `lost` members, and then copy their data from the other owners.
 
-    They cannot if `needs_recovery` holds. Nor can they if a slot move could never end, because a replacement waits for all
-    moves. A move whose new owner already answers reads ends only when enough of the slot's earlier owners have confirmed that
-    they know this, and removed or lost owners never confirm.
+    They cannot if too many members are lost (`needs_recovery`). Nor can they if the move of a slot to a new owner is stuck,
+    because a replacement waits until no slot moves. In its last phase, a move needs confirmations from enough of the slot's
+    earlier owners. Removed and lost owners never confirm.
     """
     silent = document.former_ids.union(lost)
     datacenter_of = {member.id: member.dc for member in document.members}
@@ -91,8 +91,9 @@ def can_replace(document: Document, lost: Collection[NodeId]) -> bool:
 
 
 def _is_stuck(owners: Sequence[NodeId], gone: Set[NodeId], datacenter_of: Mapping[NodeId, str]) -> bool:
-    """Returns whether at least two of a slot's owners are gone, and these are at least half of all owners or of one data
-    centre's.
+    """Returns whether so many of a slot's `owners` are in `gone` that the remaining owners are no majority.
+
+    It checks all owners together, and the owners in each data centre. It takes at least two gone owners to fail a check.
     """
     if len(gone & {*owners}) < 2:
         return False

@@ -23,9 +23,9 @@ MachineChange = Callable[[Document, str, IsUp], Change]
 
 
 def members_on(document: Document, name: str) -> list[Member]:
-    """Returns the members on the named machine, including removed members whose slots still move.
+    """Returns the cluster members that run on the machine with this name. Raises ChangeRefused if there is no such machine.
 
-    Raises ChangeRefused if there is no such machine.
+    The result includes a removed member until all slots have moved to their new owners.
     """
     names = machine_names(document.members)
     if name not in names.values():
@@ -34,10 +34,12 @@ def members_on(document: Document, name: str) -> list[Member]:
 
 
 def replace_machine(document: Document, name: str, is_up: IsUp) -> Change:
-    """Returns the change that declares the data of all members on a machine lost, so that empty nodes can replace them.
+    """Returns a topology change that declares the data of all members on the named machine lost, so that empty nodes can
+    replace them.
 
-    Raises ChangeRefused if the machine was removed, or if any of its members is up, unless a replacement is already under
-    way.
+    The change is a function from one topology document to the next, which the caller proposes. Raises ChangeRefused if the
+    machine is unknown or was removed, or if one of its members is up. If members are up because the machine is being replaced
+    already, it returns a change that does nothing.
     """
     members = _still_members(document, members_on(document, name))
     if not members:
@@ -58,10 +60,10 @@ def replace_machine(document: Document, name: str, is_up: IsUp) -> Change:
 
 
 def remove_machine(document: Document, name: str, is_up: IsUp) -> Change:
-    """Returns the change that removes all members on a machine that is down for good. Raises ChangeRefused if any of them is
-    up.
+    """Returns a topology change that removes all members on the named machine, which is down for good.
 
-    The remaining members then copy the machine's slots from one another.
+    The change is a function from one topology document to the next, which the caller proposes. The remaining members then
+    copy the machine's slots from one another. Raises ChangeRefused if the machine is unknown, or one of its members is up.
     """
     members = _still_members(document, members_on(document, name))
     if up := [each for each in members if is_up(each.id)]:
@@ -76,9 +78,11 @@ def remove_machine(document: Document, name: str, is_up: IsUp) -> Change:
 
 
 def drain_machine(document: Document, name: str, is_up: IsUp) -> Change:
-    """Returns the change that lets all members on a machine hand their data over and leave.
+    """Returns a topology change that makes all members on the named machine hand their data over and leave the cluster.
 
-    One plan has all moves, so no slot moves within the machine. Raises ChangeRefused if one of the members is down.
+    The change is a function from one topology document to the next, which the caller proposes. The members leave together, so
+    none of them receives slots from another. Raises ChangeRefused if the machine is unknown, or if a member that is not
+    leaving yet is down.
     """
     members = _still_members(document, members_on(document, name))
     if down := [each for each in members if each.weight and not is_up(each.id)]:
@@ -109,9 +113,10 @@ def _check_survivors(document: Document, name: str, members: Sequence[Member]) -
 
 
 def _check_machines_left(document: Document, leaving: Sequence[Member]) -> None:
-    """Raises ChangeRefused if the copies of a key are on different machines now, but too few machines would be left for that.
+    """Raises ChangeRefused if the departure of the `leaving` members would force two copies of a key onto one machine.
 
-    Enough members might remain, but the failure of one more machine would then take two copies of a key.
+    The failure of that machine would then take both copies. It raises nothing if the members' data centre has fewer machines
+    than copies already, or if no machine would be left there.
     """
     datacenter = leaving[0].dc
     machines = {machine_of(each) for each in document.members if each.weight and each.dc == datacenter}

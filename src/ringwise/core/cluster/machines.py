@@ -22,20 +22,20 @@ class Machine(NamedTuple):
 
 
 def machine_of(member: Member) -> Machine:
-    """Returns a value that is equal for exactly the members that share a machine."""
+    """Returns the member's machine, which is identified by data centre, rack and host."""
     return Machine(member.dc, member.rack, member.host)
 
 
 def distance(one: Machine, other: Machine) -> int:
-    """Returns 0 for the same machine, 1 for another one in the same rack, and 2 for any other."""
+    """Returns the distance between two machines: 0 if they are the same, 1 if they are in the same rack, and otherwise 2."""
     return (one != other) + ((one.dc, one.rack) != (other.dc, other.rack))
 
 
 def machine_names(members: Iterable[Member]) -> dict[Machine, str]:
-    """Returns the name by which operators know each machine of these members.
+    """Returns the name by which operators know each machine on which one of these members runs.
 
-    The name is the machine's host, or else its rack, provided that no other machine has that label. Otherwise it is data
-    centre, rack and host, as in `east/a/10.0.0.1`.
+    The name is the machine's host if that is unique among the machines, or else the machine's rack if that is unique.
+    Otherwise the name joins data centre, rack and host, as in `east/a/10.0.0.1`.
     """
     machines = dict.fromkeys(map(machine_of, members))
     uses = Counter(label for machine in machines for label in {machine.host, machine.rack} if label)
@@ -46,9 +46,10 @@ def machine_names(members: Iterable[Member]) -> dict[Machine, str]:
 
 
 def failure_domain(machines: Mapping[NodeId, Machine], owners: Iterable[NodeId]) -> Callable[[NodeId], Hashable]:
-    """Returns a function that maps a node to its machine, so that a quorum can count the nodes of one machine only once (R2).
+    """Returns a function that maps a node to its failure domain, so that a quorum can count each domain only once (R2).
 
-    In a data centre where two of the `owners` themselves share a machine, as on a single host, it maps each node to itself.
+    A node's domain is normally its machine. But two of a slot's `owners` may share a machine, as in a cluster on a single
+    host. Each node in the data centre of these two owners is then a domain by itself.
     """
     of_owners = [machines[owner] for owner in owners if owner in machines]
     crowded = {machine.dc for machine in of_owners if of_owners.count(machine) > 1}

@@ -134,9 +134,13 @@ class Pace:
 
 
 class Paxos:
-    """One node's proposer, acceptor and learner for the next topology document.
+    """One node's Paxos proposer, acceptor and learner, by which the cluster decides on its next topology document.
 
-    It sends messages by adding them to `outbox`, and gets the time as an argument.
+    The document lists the members and the owners of each slot. Its *epoch* rises with each decision. Its *format* is a
+    version number, which says what features nodes may use. The *voters* are the members that act as acceptors. A *change* is
+    a function from the current document to the next, and a *proposal* is a change that waits for a decision.
+
+    This class sends messages by adding them to `outbox`, and gets the time as an argument.
     """
 
     def __init__(
@@ -147,10 +151,10 @@ class Paxos:
         saved: bytes | None,
         is_up: Callable[[NodeId], bool] = lambda _: False,
     ) -> None:
-        """Starts the protocol, and restores the document and the promises from `saved`, the last result of `state` before a
-        restart.
+        """Sets up the node `me`, and restores its topology document and its Paxos promises from `saved`.
 
-        Raises PaxosStateDamaged, TopologyDamaged or TopologyTooNew if `saved` cannot be read.
+        `saved` is the last result of `state` before a restart, or None for a new node. Raises PaxosStateDamaged,
+        TopologyDamaged or TopologyTooNew if `saved` cannot be read.
         """
         self.me = me
         self.topology = topology
@@ -179,8 +183,10 @@ class Paxos:
             self._restore(saved)
 
     def state(self) -> bytes:
-        """Returns the bytes that must survive a restart: the document, the round, the promise and the accepted value, with a
-        checksum.
+        """Returns the bytes that this node must keep on its disk to resume after a restart.
+
+        They hold a checksum, the current document, the proposer's ballot counter, and what the acceptor has promised and
+        accepted.
         """
         saved = _Saved(FORMAT, self._document, self._round, self._promised, self._accepted, self._accepted_document)
         body = _encoder.encode(saved)
@@ -199,11 +205,11 @@ class Paxos:
         return sum(node == self.me or self._is_up(node) for node in document.voters) if document is not None else 0
 
     def create_cluster(self, member: Member, cluster: bytes, replicas: int = 3, others: Sequence[Member] = ()) -> None:
-        """Founds a cluster with the id `cluster`, by installing its first topology document. `replicas` is N of the default
-        bucket.
+        """Founds a cluster with the id `cluster`, by installing the cluster's first topology document. `member` describes
+        this node.
 
-        Up to two of the `others` are members from the start, so that the cluster can go on if the founder is lost. The rest
-        join as usual.
+        `replicas` is the replication factor N. `others` are nodes that wait to join. Up to two of them are members from the
+        start, so that the cluster can go on if this node is lost. The remaining nodes join later.
         """
         assert self.topology.document is None and member.id == self.me
         document = first_document(cluster, member, [BucketRules(n=replicas)])
@@ -215,8 +221,8 @@ class Paxos:
     def propose(self, change: Change, done: Done, now_ms: float, deadline_ms: float | None = None) -> None:
         """Queues a change of the topology document for a vote.
 
-        Calls `done` once: with a document that contains the change, or with ProposalFailed if it is refused or not decided by
-        the deadline.
+        Calls `done` once. On success, `done` gets a document that contains the change. It gets ProposalFailed if the queue is
+        full, the change is refused, or no decision comes by the deadline.
         """
         if len(self._proposals) >= PROPOSALS_MAX:
             done(ProposalFailed(f"{PROPOSALS_MAX} topology changes are waiting already"))
@@ -226,11 +232,14 @@ class Paxos:
         self._start_proposal(now_ms)
 
     def impose(self, change: Change, now_ms: float) -> Document:
-        """Puts a change in force without a vote, because most voters are lost for good (T7, T8). Returns the resulting
+        """Applies a change without a vote, for the case that most voters are lost for good (T7, T8). Returns the resulting
         document.
 
-        The new epoch is far ahead, so lost voters that come back take this document, whatever they have decided. Raises
-        ChangeRefused if the members that are up have not all confirmed the current epoch, or could not read the new document.
+        The new document's epoch jumps far ahead. So lost voters that come back adopt this document, whatever they have
+        decided among themselves.
+
+        Raises ChangeRefused if a member that is up has not confirmed the current epoch, or if a member could not read the new
+        format.
         """
         document = self.topology.document
         assert document is not None
@@ -246,10 +255,10 @@ class Paxos:
         return changed or document
 
     def handle_timer(self, now_ms: float) -> float:
-        """Does the work that is due: it fails late proposals, repeats unanswered messages, and proposes a newer format if
-        possible.
+        """Fails the proposals whose deadline has passed, repeats unanswered messages, and makes the proposals that are due.
 
-        Returns the time at which it must be called again, unless the signal `changed` fires earlier.
+        It proposes a newer format if possible, and an accepted document whose proposer has fallen silent. Returns the time at
+        which to call it again. The caller also has to call it whenever the signal `self.changed` fires.
         """
         self._count_own_votes(now_ms)
         self._expire(now_ms)
@@ -270,8 +279,10 @@ class Paxos:
         return min([self._finish_ms or inf, *deadlines_ms, *(pace.at_ms for pace in paces)])
 
     def observe_epoch(self, peer: NodeId, epoch: int, now_ms: float) -> None:
-        """Notes the epoch that a message from a peer has shown, and lets whichever of the two nodes is behind get the newer
-        document.
+        """Records that `peer` has the document of this epoch, and helps whichever node is behind to catch up.
+
+        If the peer is behind, this node sends it the current document. If this node is behind, it reports its own epoch, so
+        that the peer sends the newer document.
         """
         self.changed.notify()
         is_member = peer in self.topology.members
@@ -337,10 +348,10 @@ class Paxos:
         return self._promised is None or ballot >= self._promised
 
     def _finish_abandoned(self, now_ms: float) -> None:
-        """Repeats the proposal of a document that this voter has accepted, if no decision on it has arrived for a long time.
+        """Proposes the document that this voter has accepted once more, if no decision has arrived for a long time.
 
-        The document may have been decided, while only its proposer knew that, and the proposer may have died or left the
-        cluster for good (T4).
+        A majority may have accepted that document while only its first proposer knew this. If that proposer has died or left
+        the cluster, nobody else would announce the decision (T4).
         """
         document = self.topology.document
         if self._accepted is None or self._proposals or document is None:
@@ -354,9 +365,10 @@ class Paxos:
     # -- proposer
 
     def _start_proposal(self, now_ms: float) -> None:
-        """Starts a ballot for the first queued proposal that changes the current document, unless a ballot is under way.
+        """Starts a ballot for the first queued proposal that would change the current document, unless a ballot is under way.
 
-        The proposals before it, which change nothing or are refused, get their answers at once.
+        Earlier proposals in the queue change nothing or are refused. They are removed, and their `done` callbacks are called
+        at once.
         """
         while self._proposals and self._attempt is None:
             proposal = self._proposals[0]
@@ -388,8 +400,9 @@ class Paxos:
             proposal.done(result)
 
     def _raise_format(self, now_ms: float) -> None:
-        """Proposes a newer format for the topology document, if all members can read it and this node is the first live
-        member (T6).
+        """Proposes a newer format for the topology document, if all members can read that format (T6).
+
+        Only the first member in the document that is up does so, and only while a majority of the voters is up.
         """
         document = self.topology.document
         if document is None or self._proposals or (changed := raise_format(document)) is None:
@@ -406,10 +419,10 @@ class Paxos:
         self._ask_voters()
 
     def _ask_voters(self) -> None:
-        """Sends Prepare to the voters that have not promised yet. Once a value is chosen, it sends Accept to those that have
-        not accepted.
+        """Sends the current ballot's message to each voter that has not answered it yet.
 
-        This node's own vote is queued until its state is on disk.
+        The message is Prepare until a majority has promised, and then Accept. If this node is a voter, it votes directly. Its
+        own vote counts only after the node has saved `state` to disk.
         """
         attempt = self._attempt
         document = self.topology.document
@@ -453,8 +466,10 @@ class Paxos:
                     self._decided(Document.decode(attempt.value), now_ms)
 
     def _choose_value(self, attempt: _Attempt) -> None:
-        """Sets the attempt's value to the document that a voter has accepted at the highest ballot, or else to this
-        proposer's own.
+        """Sets `attempt.value`, the document to send in Accept, after a majority of the voters has promised.
+
+        If their promises report accepted documents, it takes the document with the highest ballot. Otherwise it takes the
+        document that this node wants to propose.
         """
         promises = attempt.promises.values()
         accepted = [(promise.accepted, promise.document) for promise in promises if promise.accepted is not None]
@@ -483,8 +498,9 @@ class Paxos:
     # -- learner
 
     def _decided(self, document: Document, now_ms: float) -> None:
-        """Installs a document that this proposer has got decided, sends it to all old and new members, and resumes the queued
-        proposals.
+        """Installs a document that a majority has accepted from this node, or that this node imposes without a vote.
+
+        It sends the document to all earlier and present members, and goes on with the queued proposals.
         """
         present = self.topology.document
         assert present is not None
@@ -523,8 +539,10 @@ class Paxos:
         self._request_epochs(document)
 
     def _request_epochs(self, document: Document) -> None:
-        """Starts to ask the nodes that may lack this document for their epochs. A voter asks all members, and other members
-        ask the voters.
+        """Schedules repeated requests for the epoch of each node that may lack `document`. A node that is behind then gets
+        the document.
+
+        If this node is a voter, it asks all members. Otherwise it asks only the voters.
         """
         self._document_paces.clear()
         self._epochs = {member.id: self._epochs.get(member.id, 0) for member in document.members}
@@ -533,9 +551,10 @@ class Paxos:
         self._epoch_requests = {node: Pace(self._rng) for node in behind}
 
     def tell_former(self, peer: NodeId, now_ms: float) -> None:
-        """Sends the current document to a former member that still behaves as a member, so that it learns of its removal.
+        """Sends the current document to `peer`, a former member that still behaves as a member, so that the peer learns of
+        its removal.
 
-        Repeated calls send it at growing intervals.
+        If it is called repeatedly, it sends the document only at growing intervals.
         """
         self._send_document(peer, now_ms)
 
@@ -556,9 +575,10 @@ class Paxos:
     # -- admission of new members
 
     def _admit(self, sender: NodeId, member: Member, now_ms: float) -> None:
-        """Proposes to add the sender of a Join request as a member, and answers it with the document or a refusal.
+        """Proposes to add `sender`, which has sent a Join request, to the cluster's members.
 
-        A request that is repeated while its proposal is pending is ignored.
+        When the proposal has ended, the sender gets the new document or a refusal. Further requests from the sender are
+        ignored until then.
         """
         if sender != member.id:
             self.outbox.append((sender, JoinRefused("a node can ask to join for itself only", False)))
@@ -581,9 +601,10 @@ class Paxos:
         self.propose(lambda document: self._join(document, member), answer, now_ms)
 
     def _join(self, document: Document, member: Member) -> Document | None:
-        """Returns the next document, with the node admitted as a member, or None if nothing changes.
+        """Returns the next document, in which the node `member` is admitted to the cluster, or None if nothing changes.
 
-        Raises ChangeRefused if the node would replace a member that was declared lost, but is up again with its data (T4).
+        Raises ChangeRefused where `document_changes.join` does. It also refuses to replace a member that an operator has
+        declared lost, if that member is up again with its data (T4).
         """
         formats = self.topology.formats
         needed = document.successor().format
@@ -618,9 +639,10 @@ _head_decoder = msgspec.msgpack.Decoder(_Head)
 
 
 def saved_document(saved: bytes) -> Document | None:
-    """Returns the topology document in bytes that `Paxos.state` has produced, or None if they hold no document.
+    """Returns the topology document that is contained in `saved`, a result of `Paxos.state`, or None if it contains no
+    document.
 
-    Raises PaxosStateDamaged, TopologyDamaged or TopologyTooNew if they cannot be read.
+    Raises PaxosStateDamaged, TopologyDamaged or TopologyTooNew if `saved` cannot be read.
     """
     document = _decode_state(saved).document
     return Document.decode(document) if document else None

@@ -59,10 +59,11 @@ _ORDER_SLACK = 0.05  # loads of first owners may differ so much from even ones: 
 def plan(
     members: Sequence[Member], replicas: Copies, previous: Sequence[tuple[NodeId, ...]] | None, slots: int = SLOTS
 ) -> Owners:
-    """Returns the owners of each of `slots` slots, in order of preference.
+    """Assigns `slots` hash slots to the members, and returns the preference list of each slot.
 
-    Each data centre gets `replicas` owners, or all its members if it has fewer. The owners in the table `previous` stay as
-    far as possible.
+    `replicas` is the number of owners that a slot gets in each data centre: one number for all, or a number for each. A data
+    centre with too few members uses all of them. `previous` has each slot's current owners, which stay as far as possible. It
+    is None for a new cluster.
     """
     plans: list[Owners] = []
     datacenters = by_datacenter(members)
@@ -134,9 +135,10 @@ def _from_previous(
 
 
 def _evened(members: Sequence[Member], copies: int, lists: Sequence[Sequence[int]]) -> list[tuple[int, ...]]:
-    """Returns the table `lists` with each member's load evened out to its fair share. Owners are indexes into `members`.
+    """Returns the preference lists `lists`, adjusted so that each member owns its fair share of the slots.
 
-    The loads may be off because they were rounded twice: for a machine, and then for its processes.
+    Owners are indexes into `members`. The given lists may be slightly uneven, because the shares were rounded twice: first
+    for each machine, and then for the members on that machine.
     """
     planner = _Planner(members, copies, len(lists))
     for empty, nodes in zip(planner.lists, lists, strict=True):
@@ -146,11 +148,10 @@ def _evened(members: Sequence[Member], copies: int, lists: Sequence[Sequence[int
 
 
 def plan_in_sets(members: Sequence[Member], copies: int, present: Owners) -> Owners | None:
-    """Returns a table for one data centre that uses few distinct sets of owners, or None if these members cannot have few
-    sets.
+    """Returns one preference list for each slot of a data centre, such that the lists have few distinct sets of owners.
 
-    The sets are mostly those that have the most slots in `present`. The lists are in no particular order of slots, so the
-    caller has to assign them to slots.
+    Returns None if the members' racks and hosts do not allow few sets. It prefers the sets that own the most slots in
+    `present`, the current lists. The result is not in slot order, so the caller has to decide which slot gets which list.
     """
     if can_align(members, copies):
         alignment = Alignment(members)
@@ -175,31 +176,35 @@ def _from_largest_sets(members: Sequence[Member], copies: int, present: Owners) 
 
 
 def can_align(members: Sequence[Member], copies: int) -> bool:
-    """Returns whether the plan can be made by machine: some machine runs several members, and no machine needs two copies of
-    a slot.
+    """Returns whether slots can be assigned to whole machines first, and then divided among the members on each machine.
 
-    With a single copy of each slot, it returns False.
+    This needs a machine that runs several members, and more than one copy of each slot. Also, the machines must suffice to
+    keep all copies of a slot on different machines.
     """
     has_processes = len(set(_hosts(members))) < len(members)
     return copies > 1 and has_processes and copies_per_rack_and_host(members, copies)[1] == 1
 
 
 def count_of_sets(members: Sequence[Member], copies: int) -> int:
-    """Returns how many distinct sets of owners are needed for each member to share slots with PARTNERS other members.
+    """Returns how many distinct sets of `copies` owners it takes for each member to share slots with about PARTNERS other
+    members.
 
-    Evening out the shares may add up to one more set for each member.
+    A finished assignment of slots may have up to one more set for each member, because balancing the members' loads adds
+    sets.
     """
     return ceil(len(members) * PARTNERS / (copies * (copies - 1)))
 
 
 def can_have_sets(members: Sequence[Member], copies: int) -> bool:
-    """Returns whether the layout of racks and hosts allows a table with few distinct sets of owners.
+    """Returns whether the members' racks and hosts allow the slots to be assigned to only a few distinct sets of owners.
 
-    That needs more than one copy, and either exactly one rack for each copy, or a single rack. A single rack must have one
-    host, one host for each copy, or one host for each member. Then each node can replace any other node of its rack, and
-    needs no slots from other racks. In other layouts, few sets leave the planner so little choice that a change of the
-    members would move a fifth more slots than necessary.
+    `copies` must be above 1. The members must be in exactly `copies` racks, or all in one rack. In the second case, they must
+    all share one host, or be on exactly `copies` hosts, or each have a host of its own.
+
+    In other layouts, few sets would make each change of the members move a fifth more slots than necessary.
     """
+    # In these layouts, each node can replace any other node of its rack, and needs no slots from other racks. In other layouts,
+    # few sets leave the planner too little choice.
     racks = len(set(_racks(members)))
     hosts = len(set(_hosts(members)))
     return copies > 1 and (racks == copies or (racks == 1 and hosts in (1, copies, len(members))))
@@ -210,10 +215,11 @@ def _has_room_for_sets(members: Sequence[Member], copies: int, slots: int) -> bo
 
 
 def fair_shares(members: Sequence[Member], copies: int, slots: int = SLOTS) -> list[float]:
-    """Returns how many slots each member should hold, as far as weights, racks and hosts allow.
+    """Returns how many of the `slots` slots each member should hold, if each slot has `copies` owners.
 
-    All shares rise together, in proportion to the weights. The share of a member stops where the member, its rack or its host
-    can hold no more: a node holds a slot once, and a rack and a host only some copies of it.
+    The shares are proportional to the members' weights, within two limits. A member holds at most one copy of a slot. A rack
+    or a host holds at most as many copies of a slot as `copies_per_rack_and_host` allows. What a member cannot hold goes to
+    the other members.
     """
     racks = _racks(members)
     hosts = _hosts(members)
@@ -240,7 +246,10 @@ def fair_shares(members: Sequence[Member], copies: int, slots: int = SLOTS) -> l
 
 
 def copies_per_rack_and_host(members: Sequence[Member], copies: int) -> tuple[int, int]:
-    """Returns the most copies of a slot that one rack must hold, and that one host must hold. With enough racks, both are 1."""
+    """Returns how many of a slot's `copies` one rack may hold, and how many one host may hold.
+
+    These are the lowest limits under which the members can hold all copies. With at least `copies` racks, both limits are 1.
+    """
     racks = _racks(members)
     hosts = _hosts(members)
     rack_of_host = dict(zip(hosts, racks, strict=True))
@@ -271,21 +280,25 @@ def _numbered(labels: Sequence[Hashable]) -> list[int]:
 
 
 def _bounds(shares: Sequence[float], slack: float) -> Bounds:
-    """Returns the least and the greatest load of each node: its share minus and plus the fraction `slack`, rounded outwards."""
+    """Returns two lists: the fewest slots that each node may hold, and the most.
+
+    `shares` has each node's ideal number of slots, and `slack` is the fraction by which a node may deviate. The lower bounds
+    are rounded down, and the upper bounds up.
+    """
     low = [floor(share * (1 - slack) + _ROUNDING) for share in shares]
     high = [ceil(share * (1 + slack) - _ROUNDING) for share in shares]
     return low, high
 
 
 def _rounded(members: Sequence[Member], shares: Sequence[float]) -> list[int]:
-    """Rounds the members' shares to whole numbers with the same sum.
+    """Rounds `shares`, each member's ideal number of slots, to whole numbers with the same total.
 
-    It rounds the running sum, with the members of a rack and of a host side by side. So the sums of racks and hosts are
-    rounded too, and stay within their limits.
+    The total of each rack and of each host also changes by less than one slot. So rounding gives no rack or host more slots
+    than it may hold.
     """
     racks, hosts = _racks(members), _hosts(members)
     whole = [0] * len(members)
-    total = 0.0
+    total = 0.0  # This running sum is what is rounded, with the members of a rack and of a host side by side.
     rounded_total = 0
     for node in sorted(range(len(members)), key=lambda node: (racks[node], hosts[node], node)):
         total += shares[node]
@@ -295,7 +308,12 @@ def _rounded(members: Sequence[Member], shares: Sequence[float]) -> list[int]:
 
 
 class _Planner:
-    """Builds one table of owners for the slots of one data centre. A node is named by its index in `members`."""
+    """Builds the *table* of one data centre: a preference list of N owners for each slot.
+
+    A node is named by its index in `members`. Its *load* is the number of slots that it holds, and its *share* is the load
+    that it should have by its weight. A node *fits* into a list if it is not in the list yet, and its rack and its host may
+    hold another copy of that slot.
+    """
 
     def __init__(self, members: Sequence[Member], copies: int, slots: int) -> None:
         self.members = members
@@ -310,14 +328,17 @@ class _Planner:
         self.loads = [0] * len(members)
 
     def result(self) -> list[tuple[int, ...]]:
-        """Evens out the nodes' loads and their positions in the preference lists, and returns the owners of each slot."""
+        """Balances the table, and returns the preference list of each slot.
+
+        It evens out the nodes' loads, and how often each node comes early in a list.
+        """
         self.even_out()
         self.order()
         return list(map(tuple, self.lists))
 
     def fits(self, nodes: Sequence[int], position: int, node: int) -> bool:
-        """Returns whether `node` may take `position` in the list `nodes`: it is not in the list yet, and its rack and host
-        have room.
+        """Returns whether `node` would fit into the preference list `nodes` at `position`, in place of any owner at that
+        position.
         """
         rack = self.racks[node]
         host = self.hosts[node]
@@ -331,9 +352,10 @@ class _Planner:
         return in_rack < self.rack_max and in_host < self.host_max
 
     def replaceable(self, node: int, *owners: int) -> Sequence[int]:
-        """Returns the owners of a slot that `node` may replace without putting too many copies on one host or rack.
+        """Returns those of a slot's `owners` that `node` may replace without putting too many copies on one host or rack.
 
-        If its host or its rack already has as many copies as allowed, only the owners there qualify. Otherwise all do.
+        If the host of `node` has as many copies as allowed, only the owners on that host qualify. Else, if its rack has as
+        many as allowed, only the owners in that rack qualify. Otherwise all owners qualify.
         """
         in_rack = [other for other in owners if self.racks[other] == self.racks[node]]
         in_host = [other for other in in_rack if self.hosts[other] == self.hosts[node]]
@@ -346,8 +368,10 @@ class _Planner:
         self.loads[node] += 1
 
     def keep(self, previous: Sequence[tuple[NodeId, ...]]) -> None:
-        """Copies each owner of the previous table to the same position, if it is still a member and fits there. Notes the
-        gaps.
+        """Starts the table from `previous`, the slots' earlier preference lists.
+
+        An earlier owner keeps its position in a list if it is still a member and still fits. The positions that stay empty
+        are recorded in `gaps`.
         """
         number = {member.id: node for node, member in enumerate(self.members)}
         kept: dict[tuple[NodeId, ...], list[int]] = {}
@@ -364,10 +388,10 @@ class _Planner:
                 self.gaps[slot] = [position for position, node in enumerate(nodes) if node == _GAP]
 
     def fill_from(self, sets: Sequence[tuple[int, ...]], most: Sequence[int]) -> None:
-        """Deals the slots of an empty table out to the given sets of owners in turn, while no node of a set exceeds its load
-        in `most`.
+        """Fills the empty table by assigning its slots round robin to the given `sets` of owners.
 
-        The slots that remain go to further sets.
+        `most` has the greatest load of each node. A set gets no more slots once one of its nodes has reached that load. Slots
+        that are left over go to other combinations of the nodes that still have room.
         """
         loads = self.loads
         counts = [0] * len(sets)
@@ -403,11 +427,12 @@ class _Planner:
                     self.place(nodes, position, node)
 
     def walk(self, most: Sequence[int]) -> None:
-        """Fills each empty position in the preference lists with the first node clockwise on the ring that fits and has room.
+        """Fills each empty position in the preference lists with the first node clockwise on the hash ring that fits and has
+        room.
 
-        A node has room while it holds fewer slots than its entry in `most`. If no node that fits has room, the least
-        overloaded one is taken. Adjacent slots that had the same owners (a segment, runs.py) all walk from their first slot,
-        so that they get the same new owners.
+        A node has room while its load is below its entry in `most`. If no node that fits has room, the least overloaded node
+        that fits is taken. Adjacent slots that had the same owners start their search at the same point of the ring, so that
+        they get the same new owners.
         """
         ring = Ring([(member.name, member.weight) for member in self.members], self.slots)
         loads = self.loads
@@ -452,10 +477,11 @@ class _Planner:
 
         @lru_cache(maxsize=16)  # in a small cluster, the same few nodes are looked up again and again
         def near(node: int) -> list[int]:
-            """Returns all slots, first those that lie closest before one of the node's virtual nodes on the ring.
+            """Returns all slots in the order in which `node` should take them over.
 
-            The slots of a segment, which are adjacent and have the same owners, stay together. In a large cluster, so do all
-            slots with the same set of owners, so that a node that joins adds few new sets.
+            The shorter the clockwise distance from a slot to a virtual node of `node` on the hash ring, the earlier the slot
+            comes. Adjacent slots with the same owners stay together in the result. In a large cluster, all slots with the
+            same set of owners stay together, so that a joining node adds few new sets of owners.
             """
             member = self.members[node]
             slots = self.slots
@@ -499,10 +525,11 @@ class _Planner:
         _Balancer(self.loads, self.shares, bounds, segments, near, givers, hand_over).run()
 
     def order(self) -> None:
-        """Reorders the preference lists, so that each node is among the first owners about as often as its share says.
+        """Reorders the owners within the preference lists, so that each node comes early in a list in proportion to its
+        share.
 
-        It evens out the first N - 1 positions by swaps with position N, then the first N - 2, and so on down to the first
-        position.
+        It first balances how often each node is among the first N - 1 owners, by swaps with position N. It then repeats this
+        for the first N - 2 owners, and so on, down to the first owner.
         """
         slots_of: list[list[int]] = [[] for _ in self.members]
         for slot, nodes in enumerate(self.lists):
@@ -528,11 +555,16 @@ class _Planner:
 
 
 class _Balancer:
-    """Moves slots between nodes until the load of each is within its bounds, by augmenting paths.
+    """Moves slots between nodes until each node's *load*, its number of slots, is within its bounds. It uses augmenting
+    paths.
 
-    A *segment* is a range of adjacent slots with the same owners, which should move together; `segments` has that of each
-    slot. `givers(node, slot)` names the owners of a slot that the node may replace. `near(node)` lists the slots in the order
-    in which the node should get them, with those of a segment in a row.
+    A node's *share* is its ideal load. A *giver* is a node that hands a slot over, and a *receiver* is the node that gets it.
+    In a *chain*, each node gives a slot to the next, so only the loads at the two ends change. A `bound` is a list with a
+    load for each node.
+
+    A *segment* is a range of adjacent slots with the same owners, which should move together. `segments` has the segment of
+    each slot. `givers(node, slot)` names the owners of a slot that the node may replace. `near(node)` lists the slots in the
+    order in which the node should get them, with the slots of a segment in a row.
     """
 
     def __init__(
@@ -573,11 +605,11 @@ class _Balancer:
                 break
 
     def receive(self, receiver: int, bound: Sequence[int]) -> None:
-        """Gives the receiver slots until its load reaches its `bound`, taking them from the nodes furthest above their
-        shares.
+        """Moves slots directly to `receiver`, until its load reaches `bound[receiver]` or no node can give it a slot.
 
-        Only nodes above their own `bound` give. The same node gives all slots of a segment if it can, because otherwise
-        equally loaded nodes would take turns, and so split the segment.
+        Only nodes whose load is above their own entry in `bound` give. Among these, the node furthest above its share gives
+        first. One giver hands over a whole segment if it can, because equally loaded givers would otherwise alternate and
+        split the segment.
         """
         loads = self.loads
         shares = self.shares
@@ -594,7 +626,7 @@ class _Balancer:
                 self._move(slot, giver, receiver)
 
     def receive_by_chain(self, receiver: int, goal: float, bound: Sequence[int]) -> bool:
-        """Moves slots to the receiver along the shortest chain of nodes that begins at a node above its `bound`.
+        """Moves slots to `receiver` along the shortest chain whose first node has a load above its entry in `bound`.
 
         It uses that chain until the receiver has `goal` slots, or the chain has no more to give. Returns whether any slot
         moved.
@@ -621,7 +653,10 @@ class _Balancer:
         return False
 
     def _offers(self, node: int, reached: Iterable[int]) -> Iterator[tuple[int, int]]:
-        """Yields (giver, slot) for each node outside `reached` that can give `node` a slot, with the best such slot."""
+        """Yields (giver, slot) once for each node that can give `node` a slot, except for the nodes in `reached`.
+
+        The slot is the first in the order of `near(node)` that this giver can hand over.
+        """
         wanted = set(self.possible_givers.get(node, range(len(self.loads)))).difference(reached)
         found: set[int] = set()
         for slot in self.near(node):

@@ -21,12 +21,13 @@ WON, LOST, PENDING = Outcome
 class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
     """The nodes that store a slot, and the rules by which their answers count as votes in a quorum (T1, T4).
 
-    While a slot moves from C to D, one of the two is an owner, and the other is `extra`. Both get every write, and share one
-    vote, which counts when both have the write (slot_moves.py). If N changes, a node comes or goes alone; it is then `extra`,
-    and has no vote.
+    Normally, each owner of the slot has one vote. While the slot moves from one node to another, one of the two nodes is an
+    owner, and the other is `extra`. Both get every write. They are *partners*: they share one vote, which counts when both
+    have the write (slot_moves.py). If the replication factor N changes, a node comes or goes without a partner. That node is
+    `extra`, and has no vote.
 
-    With several data centres, `Topology.in_scope` builds a `Replicas` in which only the owners that a level counts have votes
-    (R10).
+    A consistency level may count only the owners in one data centre, or demand a majority in each data centre.
+    `Topology.in_scope` builds a `Replicas` for such a level (R10).
     """
 
     owners: PreferenceList  # sorted; R and W are computed from their number
@@ -56,7 +57,7 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
         return EACH if self.parts else EVERYWHERE if self.datacenter is None else LOCAL
 
     def needed(self, count: int) -> int:
-        """Returns how many votes a level's R or W needs among these owners. `count` is a number, or a constant such as
+        """Returns how many votes a read or write needs if its R or W is `count`, which is a number or a constant such as
         MAJORITY.
 
         If each data centre needs a majority of its own, the result is the sum of those majorities.
@@ -87,17 +88,22 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
 
     @property
     def groups(self) -> tuple[Replicas, ...]:
-        """Returns the sets of replicas that each need their own quorum: one for each data centre if the level asks for that,
-        else only this set.
+        """Returns the groups of replicas that must each reach a quorum.
+
+        If the consistency level demands a majority in each data centre, each data centre is a group. Otherwise the result is
+        `(self,)`.
         """
         return self.parts or (self,)
 
     def votes(self, nodes: Collection[NodeId], reading: bool = False) -> int:
-        """Returns how many votes the answers of these nodes are worth.
+        """Returns how many votes the answers of `nodes` are worth.
 
-        The two nodes between which the slot moves have one vote, which counts only if both have answered. With `reading`,
-        every node in `nodes` counts as one vote instead, even a fallback node, because each has shown its copy. If each data
-        centre needs its own majority, no data centre counts for more than that majority.
+        The two partners of a move have one vote, which counts only if both have answered. `reading` says that the answers are
+        to a read. Each answer is then one vote, even from a node that stands in for an owner, because each node has shown its
+        copy.
+
+        If each data centre needs its own majority, only owners and their partners count. A data centre then adds no more
+        votes than its majority.
         """
         # hot path
         if not self.parts:
@@ -110,19 +116,22 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
         return votes
 
     def outcome(self, agreed: Collection[NodeId], waiting: Collection[NodeId] = (), need: int = MAJORITY) -> Outcome:
-        """Returns WON if the nodes that have agreed have `need` votes, PENDING if the nodes in `waiting` could still bring
-        them, or else LOST.
+        """Returns whether a quorum of `need` votes is reached (WON), can still be reached (PENDING), or cannot be reached
+        (LOST).
+
+        `agreed` are the nodes that have said yes. `waiting` are the nodes that have not answered yet.
         """
         if self.is_majority(agreed) if need == MAJORITY else self.votes(agreed) >= need:
             return WON
         return PENDING if waiting and self.outcome({*agreed, *waiting}, (), need) is WON else LOST
 
     def is_majority(self, nodes: Collection[NodeId]) -> bool:
-        """Returns whether the votes of these nodes are a majority of the owners, and of each data centre if each needs its
-        own.
+        """Returns whether `nodes` have the votes of a majority of the slot's owners.
 
-        If so many owners were removed that no majority is left, all surviving owners together count as a majority. That is
-        safe, because they overlap with every earlier majority that still has a surviving owner (T7).
+        If each data centre needs its own majority, `nodes` must have those majorities too.
+
+        An operator may have removed so many owners that no majority is left. All remaining owners together then count as a
+        majority. That is safe, because they overlap with every earlier majority of which any owner remains (T7).
         """
         if self.parts:
             # The first owner of a data centre is in no part while it copies, but it is about to be a majority there.

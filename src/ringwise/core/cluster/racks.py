@@ -26,10 +26,12 @@ class Rack(NamedTuple):
 
 
 def critical_racks(document: Document) -> Counter[Rack]:
-    """Returns the racks whose failure would leave slots without a majority, each with the number of such slots.
+    """Returns the racks whose failure would leave some slots without a majority of their owners, each with the number of such
+    slots.
 
-    Only a rack with several copies of a slot is listed, and none if no member names a rack. A majority within a data centre
-    counts too (R10), unless the rack is that whole data centre.
+    A rack counts for a slot only if it holds several copies of that slot. If the rack's data centre has other racks, the
+    majority is taken among the slot's owners in that data centre (R10). Otherwise it is taken among all owners. The result is
+    empty if no member names a rack.
     """
     critical: Counter[Rack] = Counter()
     if not any(member.rack for member in document.members):
@@ -47,9 +49,11 @@ def critical_racks(document: Document) -> Counter[Rack]:
 
 
 def set_rack(document: Document, rack: str, names: Collection[str]) -> Document | None:
-    """Returns the next topology document, in which the named members are in this rack, or None if they are already.
+    """Returns the next topology document, in which the members with these `names` are in `rack`, or None if they are there
+    already.
 
-    Slots then move, so that their copies are in different racks again (T4). Raises ChangeRefused for an unknown name.
+    The slots are then reassigned, so that the copies of each slot are in different racks again (T4). Raises ChangeRefused for
+    an unknown name.
     """
     present = {member.name for member in document.members if member.id not in document.former_ids}
     if unknown := ", ".join(name for name in names if name not in present):
@@ -61,9 +65,11 @@ def set_rack(document: Document, rack: str, names: Collection[str]) -> Document 
 
 
 def report_own_rack(document: Document | None, started: Member, config: NodeConfig, conditions: Conditions) -> None:
-    """Sets or clears this node's warnings that its `--rack` differs from the rack in the topology document, or is empty.
+    """Sets or clears two warnings about this node's option `--rack` in `conditions`, the node's list of problems for
+    operators.
 
-    `started` is the node as its command-line options describe it.
+    One warning says that the option differs from the node's rack in the topology document. The other says that the option was
+    given with an empty value. `started` describes this node according to its command-line options.
     """
     if document is None or (recorded := document.member(started.id)) is None:
         return

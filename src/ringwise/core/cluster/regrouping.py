@@ -47,10 +47,10 @@ NUMBERS_MAX = 2**16  # the table numbers its lists and routes with 16 bits
 
 
 def regroup(document: Document) -> Document:
-    """Returns the next topology document, with planned moves that leave fewer distinct sets of owners and fewer runs of
-    slots.
+    """Returns the next topology document, with planned moves of slots that *regroup* the cluster.
 
-    It takes about a second. Raises ChangeRefused if there is nothing to gain, or the cluster cannot regroup now.
+    After these moves, the slots have fewer distinct sets of owners, or form fewer ranges of adjacent slots with equal owners.
+    The call takes about a second. Raises ChangeRefused if there is little to gain, or the cluster cannot regroup now.
     """
     planned = regrouped_owners(document)
     pairs = list(zip(document.owners(), planned, strict=True))
@@ -61,20 +61,22 @@ def regroup(document: Document) -> Document:
 
 
 def _aligned(present: PreferenceList, planned: PreferenceList) -> PreferenceList:
-    """Returns a slot's current owners in the order of its planned owners, with a leaving owner in the position of each new
-    owner.
+    """Returns a slot's `present` owners, reordered to match its `planned` preference list.
 
-    Reordering moves no data, and lets slots with the same owners and the same goal share a route. Every member works through
-    all routes of each document, and there would otherwise be several times as many.
+    An owner that stays gets its planned position. Each owner that leaves gets the position of a new owner.
     """
+    # Reordering moves no data, and lets slots with the same owners and the same goal share a route. Every member works through
+    # all routes of each document, and there would otherwise be several times as many.
     leaving = iter(sorted(set(present) - set(planned)))
     return tuple(owner if owner in present else next(leaving) for owner in planned)
 
 
 def regrouped_owners(document: Document) -> Owners:
-    """Returns the owners that each slot would have after a regrouping.
+    """Returns the preference list that each slot would have after a *regrouping*.
 
-    Raises ChangeRefused if the cluster holds no data, its members are changing, or there is nothing to gain.
+    A regrouping reassigns slots, so that they have fewer distinct sets of owners, or form fewer ranges with equal owners.
+    Raises ChangeRefused if the cluster holds no data, its members are changing, there is little to gain, or the moves would
+    not fit into a topology document.
     """
     if not document.formed:
         raise ChangeRefused("the cluster holds no data yet: start all its nodes together, with --expect")
@@ -95,9 +97,11 @@ def regrouped_owners(document: Document) -> Owners:
 def regrouped(
     members: Sequence[Member], replicas: Copies, present: Sequence[PreferenceList] | None, slots: int = SLOTS
 ) -> Owners:
-    """Returns new owners for each slot, with fewer distinct sets of owners or fewer runs of slots than in `present`.
+    """Returns a new preference list for each slot, which simplifies the current lists in `present`.
 
-    A data centre with little to gain stays as it is. The signature is that of `placement.plan`, but `present` is required.
+    The new lists have fewer distinct sets of owners, or form fewer ranges of adjacent slots with equal owners. A data centre
+    with little to gain keeps its owners. `present` must not be None. Its type allows None only so that this function can
+    stand in for `placement.plan`.
     """
     assert present is not None and len(present) == slots
     before, after = list[Owners](), list[Owners]()
@@ -110,8 +114,11 @@ def regrouped(
 
 
 def _regrouped_datacenter(members: Sequence[Member], copies: int, present: Owners) -> Owners:
-    """Returns a table for one data centre with clearly fewer sets of owners, or else with clearly fewer runs of slots, or
-    else `present`.
+    """Returns a simpler preference list for each slot of one data centre, or the current lists `present` if there is little
+    to gain.
+
+    It first tries to reduce the number of distinct sets of owners by at least a quarter. If that fails, it tries the same for
+    the number of ranges of adjacent slots with equal owners.
     """
     least = RUNS_ALLOWED_IF_LARGE if len(members) >= SETS_FROM_MEMBERS else RUNS_ALLOWED
     allowed = max(least, len(runs_of(plan(members, copies, None, len(present)))))
@@ -132,9 +139,11 @@ def count_sets(members: Sequence[Member], owners: Iterable[PreferenceList]) -> i
 
 
 def is_worth_regrouping(members: Sequence[Member], replicas: Copies, owners: Iterable[PreferenceList]) -> bool:
-    """Returns whether a regrouping would at least halve the distinct sets of owners in some data centre, by a quick estimate.
+    """Estimates quickly whether a reassignment of slots could halve the number of distinct sets of owners in some data
+    centre.
 
-    Only a data centre that is large, or has machines with several members, can qualify.
+    `owners` are the slots' current preference lists. Only a data centre that is large, or has machines with several members,
+    can qualify.
     """
     lists = list(set(owners))
     for datacenter, local in by_datacenter(members).items():
@@ -145,8 +154,11 @@ def is_worth_regrouping(members: Sequence[Member], replicas: Copies, owners: Ite
 
 
 def _sets_after_regrouping(members: Sequence[Member], copies: int, lists: Owners) -> int | None:
-    """Estimates how many distinct sets of owners a data centre would have after a regrouping. Returns None if it would not
-    help.
+    """Estimates how many distinct sets of owners a data centre would have after its slots were reassigned to as few sets as
+    is useful.
+
+    `lists` are the current preference lists. Returns None if the data centre is too small for such a reassignment, or its
+    racks and hosts do not allow one.
     """
     if can_align(members, copies) and all(member.weight for member in members):
         alignment = Alignment(members)
@@ -163,9 +175,11 @@ def _sets_after_regrouping(members: Sequence[Member], copies: int, lists: Owners
 
 
 def _check_size(present: Owners, planned: Owners) -> None:
-    """Raises ChangeRefused if the moves from `present` to `planned` could need more lists and routes than a table can number.
+    """Raises ChangeRefused if the moves from the preference lists `present` to the lists `planned` might not fit into a
+    topology document.
 
-    Each document on the way holds all lists through which the slots go, and at most one route for each slot.
+    A document has NUMBERS_MAX entries for lists of owners and for sequences of such lists. A slot changes one owner at a
+    time, so each list in between needs an entry too. Each moving slot may need one more entry for its sequence.
     """
     between = sum(max(0, len(set(new) - set(old)) - 1) for old, new in set(zip(present, planned, strict=True)))
     needed = len({*present, *planned}) + between + len(present)
@@ -178,10 +192,12 @@ def _sets(owners: Iterable[PreferenceList]) -> set[frozenset[bytes]]:
 
 
 def _deal(planned: Owners, present: Owners) -> Owners:
-    """Assigns the planned preference lists to slots so that as many current owners as possible stay, and returns the table.
+    """Assigns the preference lists in `planned` to slots, so that many current owners stay. Returns the new list of each
+    slot.
 
-    First the slots that can keep all their owners get a list, then those that can keep all but one, and so on. Among these,
-    the slots with the least choice come first. Equal lists are dealt in a row, so they go to adjacent slots.
+    `present` has the current list of each slot. The slots that can keep all their owners get a list first, then the slots
+    that can keep all but one, and so on. Within each such round, the slots with the fewest suitable lists come first. Equal
+    lists are handed out one after another, so that they go to adjacent slots.
     """
     piles: defaultdict[PreferenceList, Owners] = defaultdict(list)  # by set
     waiting: defaultdict[PreferenceList, list[int]] = defaultdict(list)  # by set: its slots

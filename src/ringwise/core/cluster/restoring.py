@@ -40,10 +40,13 @@ class SavedBuckets(msgspec.Struct, frozen=True):
 
 
 def layout_of(document: Document) -> str:
-    """Returns a hash of the members and the owners in a document. All snapshots of a backup must have the same hash.
+    """Returns a hash of the members and the slot owners in a topology document.
 
-    The hash leaves out buckets, users and libraries, which may change between the snapshots, as keys do. A restore takes them
-    from the newest document. For a document from before 0.6.0, the result is the epoch as text.
+    A backup consists of one snapshot from each node, and the documents in all these snapshots must have the same hash. The
+    hash leaves out buckets, ACL users and Lua libraries, because these may change between two snapshots. A restore takes them
+    from the newest document.
+
+    For a document in a format from before release 0.6.0, the result is the document's epoch as text.
     """
     if not document.allows(Format.BACKUP_LAYOUTS):
         return str(document.epoch)
@@ -53,10 +56,13 @@ def layout_of(document: Document) -> str:
 
 
 def begin_restore(document: Document, backup: str, saved: SavedBuckets, members_expected: int) -> Document | None:
-    """Returns the document in which a new cluster has the buckets of a backup, or None if this restore has begun before.
+    """Returns the next topology document, which marks a new cluster as being restored from the backup named `backup`.
 
-    The buckets keep their numbers and incarnations, so all row keys stay the same. Raises ChangeRefused if the cluster is not
-    new, or lacks some of its expected members.
+    Returns None if this restore has begun already. The document gets the backup's buckets from `saved`. They keep the
+    prefixes of their storage keys, so the backup's records can be stored unchanged.
+
+    Raises ChangeRefused if the cluster is not new, has fewer than `members_expected` members, or cannot take the saved
+    buckets.
     """
     if document.restoring == backup:
         return None
@@ -90,9 +96,9 @@ def begin_restore(document: Document, backup: str, saved: SavedBuckets, members_
 def end_restore(document: Document, backup: str, saved: Sequence[User] = ()) -> Document | None:
     """Returns the next topology document, which opens a restored cluster to clients, or None if the cluster is open already.
 
-    It adds the backup's ACL users (`saved`), except those whose names the new cluster has. They come only now, because their
-    rules could have denied the restore its access. Raises ChangeRefused if the restore of this backup has not begun, or the
-    users exceed a limit.
+    The document gets the backup's ACL users from `saved`, except where the cluster has a user of the same name. The users are
+    added only at the end, because their rules could have locked out the client that runs the restore. Raises ChangeRefused if
+    the restore of this backup has not begun, or the users exceed a limit.
     """
     if document.formed:
         return None
@@ -104,10 +110,11 @@ def end_restore(document: Document, backup: str, saved: Sequence[User] = ()) -> 
 
 
 def check_restoring(document: Document, changed: Document) -> None:
-    """Raises ChangeRefused if the change from `document` to `changed` would give a cluster other members, owners or buckets
-    during its restore.
+    """Raises ChangeRefused if the next topology document, `changed`, would alter the members, slot owners or buckets during a
+    restore.
 
-    The owners of a forming cluster change without their data.
+    A cluster that is being restored reassigns slots without moving their data. So the new owners would lack the restored
+    data.
     """
 
     def essentials(each: Document) -> object:
@@ -118,9 +125,11 @@ def check_restoring(document: Document, changed: Document) -> None:
 
 
 def _fitted(document: Document, rules: BucketRules) -> BucketRules:
-    """Returns the rules of a saved bucket with the N of the new cluster.
+    """Returns the rules of a bucket from a backup, with a replication factor N that suits the cluster which is being
+    restored.
 
-    A bucket keeps an N of its own, unless that N names a data centre which the new cluster lacks.
+    A bucket that had its own N keeps it, unless that N names a data centre which the cluster lacks. All other buckets get the
+    cluster's N. Raises ChangeRefused if the rules are invalid with the resulting N.
     """
     is_possible = isinstance(rules.n, int) or rules.n.keys() <= document.datacenters
     n = rules.n if copies_decided_by(rules.number) and is_possible else document.replicas
@@ -131,9 +140,10 @@ def _fitted(document: Document, rules: BucketRules) -> BucketRules:
 
 
 def _check_numbers(saved: SavedBuckets) -> None:
-    """Raises ChangeRefused if no cluster could have buckets with these numbers, names and incarnations.
+    """Raises ChangeRefused if the buckets of a backup have numbers, names or FLUSHDB counters that no cluster could have
+    produced.
 
-    A client has sent the buckets, and every node will rely on them.
+    The check is needed because `saved` comes from a client, and every node will rely on it.
     """
 
     def is_valid(rules: BucketRules) -> bool:

@@ -63,8 +63,9 @@ def tag_of(key: bytes) -> bytes:
 
 
 def own_range(number: int) -> int | None:
-    """Returns the index of the range of slots that the bucket with this number has to itself, or None if it uses the shared
-    slots.
+    """Returns which of the additional ranges of hash slots the bucket with this number has to itself, as an index from 0.
+
+    Returns None for an ordinary bucket, which uses the 16,384 slots that buckets share.
     """
     return (number - OWN_NUMBERS) % GROUPED // OWN_NUMBERS_EACH if OWN_NUMBERS <= number < HINTS.number else None
 
@@ -74,9 +75,11 @@ def is_grouped(number: int) -> bool:
 
 
 def group_row(row_key: bytes) -> bytes:
-    """Returns the row key that names the lease for this row's key, which all keys of its group share (R12).
+    """Returns the storage key that names the group of the key stored under `row_key` (R12).
 
-    It is the row key of the key's hash tag, or of the empty key in a grouped bucket.
+    A *group* is the set of a bucket's keys that have the same hash tag, and so share one lease. The result consists of the
+    bucket's prefix and the hash tag. A key without a hash tag is its own tag. In a bucket with the setting `grouped`, all
+    keys have the empty tag.
     """
     name = b"" if is_grouped(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big")) else tag_of(key_of(row_key))
     return row_key[:BUCKET_BYTES] + len(name).to_bytes(2, "big") + name
@@ -98,7 +101,10 @@ def slot_in(number: int, key: bytes) -> int:
 
 
 def slots_of_rows(row_keys: list[bytes]) -> list[int]:
-    """Returns the slot of each row key. All must be of one bucket and end with their keys, which hints do not."""
+    """Returns the hash slot for each of these storage keys, which must all belong to one bucket.
+
+    Each storage key must end with the client's key. The storage keys of hinted writes do not, so they must not be passed.
+    """
     # hot path
     if row_keys[0][0] >= _OWN_BUCKETS:
         return list(map(slot_of_row, row_keys))
@@ -106,7 +112,7 @@ def slots_of_rows(row_keys: list[bytes]) -> list[int]:
 
 
 def slot_of_row(row_key: bytes) -> int:
-    """Returns the slot of a row key, which follows from the bucket and the key in it."""
+    """Returns the hash slot for a storage key, which contains a bucket's number and a client's key."""
     if row_key[0] >= _OWN_BUCKETS:
         return slot_in(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big"), key_of(row_key))
     return slot_of(key_of(row_key))
@@ -118,9 +124,9 @@ def slot_point(slot: int, slots: int = SLOTS) -> int:
 
 
 def points_of(name: str, weight: float) -> list[int]:
-    """Returns the positions of a node's virtual nodes on the hash ring. Their number grows with the weight.
+    """Returns the positions of a node's virtual nodes on the hash ring. A greater `weight` gives more positions.
 
-    If the weight changes, points are added or removed at the end of the list, and none moves.
+    A different weight only lengthens or shortens the list at its end, so the other positions stay the same.
     """
     prefix = name.encode() + b"#"
     count = max(VIRTUAL_NODES_MIN, round(VIRTUAL_NODES * weight))
@@ -133,8 +139,10 @@ def _sorted_points(name: str, weight: float) -> list[int]:
 
 
 def successors(slot: int, nodes: Sequence[tuple[str, float]]) -> list[str]:
-    """Returns the names of these nodes, given as (name, weight), in the order in which a clockwise walk from the slot meets
-    them.
+    """Returns the names of `nodes` in the order in which a clockwise walk around the hash ring meets them, starting at
+    `slot`.
+
+    Each node is given as (name, weight).
     """
     start = slot_point(slot)
 

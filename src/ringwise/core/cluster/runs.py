@@ -16,16 +16,16 @@ SEGMENTS_MIN = 256  # With fewer, a node shares slots with too few others to han
 
 
 def runs_of(table: Iterable[object]) -> list[range]:
-    """Returns the range of indexes of each run of equal adjacent entries in the table."""
+    """Splits `table` into maximal stretches of equal adjacent entries, and returns the range of indexes of each stretch."""
     ends = accumulate((len(list(run)) for _, run in groupby(table)), initial=0)
     return [range(start, end) for start, end in pairwise(ends)]
 
 
 def segments_of(table: Sequence[object]) -> list[range]:
-    """Returns for each slot its *segment*: the range of adjacent slots with the same owners that the planner moves together.
+    """Returns each slot's *segment*: a range of adjacent slots with equal owners, which should move to a new owner together.
 
-    A short run of such slots is one segment. A long run is cut at fixed slots, so all plans together add at most SEGMENTS_MIN
-    cuts.
+    `table` has the owners of each slot. A short stretch of slots with equal owners is one segment. A long stretch is cut into
+    several segments. The cuts are at fixed slot numbers, so repeated rebalancing adds at most SEGMENTS_MIN cuts in total.
     """
     longest = max(1, len(table) // SEGMENTS_MIN)
     segments: list[range] = []
@@ -37,9 +37,11 @@ def segments_of(table: Sequence[object]) -> list[range]:
 
 
 def coalesced(table: Sequence[PreferenceList], most: int) -> list[PreferenceList]:
-    """Returns the sorted owners of each slot, simplified so that there are at most `most` runs of slots with equal owners.
+    """Returns an approximation of `table`, the owners of each slot, that has at most `most` ranges of adjacent slots with
+    equal owners.
 
-    Short runs are merged, and get the nodes that hold most of their slots. The result ignores shares, racks and hosts.
+    Short ranges are merged. A merged range gets the nodes that hold most of its slots, sorted by id. The result may be
+    unbalanced, and may put several copies on one rack or host.
     """
     sets = [tuple(sorted(owners)) for owners in table]
     runs = runs_of(sets)

@@ -113,10 +113,10 @@ def set_pace(document: Document, keys_per_s: int) -> Document | None:
 
 
 def remove(document: Document, name: str, node: NodeId) -> Document | None:
-    """Returns the next topology document, which removes a member that will not come back, or None if it is removed already.
+    """Returns the next topology document, which removes the member `name` for good, or None if the member is removed already.
 
-    Other nodes then copy its slots from their other owners. `node` is the id that the member had when the operator asked; if
-    the name has another id now, it raises ChangeRefused.
+    Other nodes then copy the member's slots from the remaining owners. `node` is the id that the member had when the operator
+    asked for the removal. Raises ChangeRefused if another node has the name now, and where `remove_all` does.
     """
     if node in document.former_ids:
         return None
@@ -127,10 +127,14 @@ def remove(document: Document, name: str, node: NodeId) -> Document | None:
 
 
 def remove_all(document: Document, removed: Sequence[Member], name: str, how: int = REMOVED) -> Document:
-    """Returns the next topology document, which removes these members.
+    """Returns the next topology document, in which the members in `removed` are out of the cluster. `how` records the reason.
 
-    Raises ChangeRefused, calling them `name`, if the cluster is not formed, another node is being filled, too few members
-    would be left, or they have the last copy of some keys.
+    Raises ChangeRefused in these cases, with `name` standing for the members in the message:
+
+    * The cluster holds no data yet.
+    * A node that has replaced a lost member is still copying its data.
+    * Too few members would be left for all copies of a key.
+    * The members have the last copy of some keys.
     """
     if not document.formed:
         raise ChangeRefused(f"the cluster holds no data yet: start {name} on an empty directory with --join")
@@ -146,11 +150,11 @@ def remove_all(document: Document, removed: Sequence[Member], name: str, how: in
 
 
 def remove_datacenters(document: Document, names: Collection[str], drop: Collection[str] = ()) -> Document | None:
-    """Returns the next topology document, which removes all members of these data centres, or None if they have no members
+    """Returns the next topology document, which removes all members of the named data centres, or None if there are none
     (T7).
 
-    `drop` must name exactly the buckets that have keys without a copy elsewhere, which are dropped. Otherwise it raises
-    ChangeRefused.
+    A bucket is dropped if some of its keys have no copy in another data centre. The operator confirms this by naming such
+    buckets in `drop`. Raises ChangeRefused if `drop` does not name exactly these buckets, or if bucket 0 is one of them.
     """
     removed = [member for member in document.members if member.dc in names and member.id not in document.former_ids]
     if not removed:
@@ -177,10 +181,10 @@ def remove_datacenters(document: Document, names: Collection[str], drop: Collect
 
 
 def recover(document: Document, lost: Collection[NodeId]) -> Document | None:
-    """Returns the next topology document, which removes the lost members however few are left, or None if they are removed
-    already (T8).
+    """Returns the next topology document, which removes the `lost` members even if data are lost with them (T8).
 
-    Surviving members that were leaving stay. A slot that has lost all its owners begins empty on one survivor.
+    Returns None if these members are removed already. Other members that were about to leave the cluster stay in it. A slot
+    that has lost all its owners starts without data on one of the remaining members.
     """
     removed = [member for member in document.members if member.id in lost and member.id not in document.former_ids]
     if not removed:
@@ -203,8 +207,10 @@ def recover(document: Document, lost: Collection[NodeId]) -> Document | None:
 
 
 def _within(document: Document, rules: BucketRules) -> BucketRules:
-    """Returns a bucket's rules with N limited to the data centres that still have members. An R or W that is then too high
-    becomes "all".
+    """Returns a bucket's rules without the data centres that have no members any more.
+
+    This affects only a replication factor N that names data centres. If none of those is left, the greatest of their numbers
+    becomes the N of every data centre. An R or W above the new N becomes "all".
     """
     if isinstance(rules.n, int):
         return rules
@@ -218,11 +224,14 @@ def _within(document: Document, rules: BucketRules) -> BucketRules:
 def _without_members(
     document: Document, removed: Sequence[Member], *, shares: bool = False, how: int = REMOVED
 ) -> Document:
-    """Returns the next topology document, in which these members are former members, and pending moves are cancelled.
+    """Returns the next topology document, in which the `removed` members are former members, and pending slot moves are
+    cancelled.
 
-    With `shares`, the document also asks the other owners of the removed members' slots to send each other their records
-    first. It does so even without `shares` if a whole data centre ends, N is changing, or an earlier exchange of this kind is
-    unfinished (T7). Raises ChangeRefused if all other members are leaving.
+    With `shares`, the document also orders an exchange: the remaining owners of the removed members' slots send each other
+    their records before any slot moves. The exchange is ordered without `shares` too if a whole data centre is removed, the
+    replication factor is changing, or an earlier exchange is unfinished (T7).
+
+    Raises ChangeRefused if all other members are leaving the cluster.
     """
     ids = {member.id for member in removed}
     members = [structs.replace(each, weight=0.0) if each.id in ids else each for each in document.members]
@@ -255,18 +264,19 @@ def _without_members(
 
 
 def end_sharing(document: Document, node: NodeId) -> Document:
-    """Returns the next topology document, which records that this surviving owner has shared its records after a removal (T4,
-    T7).
+    """Returns the next topology document, which records that `node` has sent its records to the other owners of its slots
+    (T4, T7).
 
-    The other surviving owners then have all that it had.
+    Some removals of members demand this from each remaining owner, because a write may be left on too few owners.
     """
     return document.successor(survivors=[each.id for each in document.waits_for_survivors if each.id != node])
 
 
 def _buckets_without_copy(document: Document) -> list[BucketRules]:
-    """Returns the rules of the buckets in which a removal has left some slot without an owner that has its data.
+    """Returns the rules of each bucket in which the removal of members has left some slot without an owner that has the
+    slot's data.
 
-    It lists only bucket 0 and buckets with slots of their own.
+    Most buckets share the slots of bucket 0. Only bucket 0 is listed for all of these.
     """
     empty = document.former_ids.union(document.lost, document.bootstrapping)
     orphans = {
@@ -283,11 +293,13 @@ def _buckets_without_copy(document: Document) -> list[BucketRules]:
 
 
 def declare_lost(document: Document, name: str, node: NodeId | None = None) -> Document | None:
-    """Returns the next topology document, in which a member's data count as lost, so that an empty node with its name may
-    replace it (T4).
+    """Returns the next topology document, which declares the data of the member `name` lost (T4).
 
-    Pending moves are cancelled, and planned again when the new node has its data. `node` is the id that the member had when
-    the operator asked. Returns None if the member was replaced meanwhile, or is already declared lost.
+    An empty node with the same name may then replace the member. Pending slot moves are cancelled, and are planned again when
+    the replacement has copied its data.
+
+    `node` is the id that the member had when the operator asked. Returns None if the member has been replaced since then, or
+    if the document would not change.
     """
     old = next((member for member in document.members if member.name == name), None)
     if old is None:
@@ -296,9 +308,10 @@ def declare_lost(document: Document, name: str, node: NodeId | None = None) -> D
 
 
 def declare_all_lost(document: Document, members: Sequence[Member]) -> Document | None:
-    """Returns the next topology document, in which the data of these members count as lost, and pending moves are cancelled.
+    """Returns the next topology document, which declares the data of these members lost, so that empty nodes may replace
+    them.
 
-    Returns None if they count as lost already, and no slot moves.
+    Pending slot moves are cancelled. Returns None if the members are declared lost already, and no slot is moving.
     """
     ids = [member.id for member in members]
     lost = list(dict.fromkeys([*document.lost, *ids]))
@@ -318,15 +331,19 @@ def declare_all_lost(document: Document, members: Sequence[Member]) -> Document 
 
 
 def keep_place(document: Document, node: NodeId) -> Document:
-    """Returns the next topology document, in which a member that has come back with its data no longer counts as lost."""
+    """Returns the next topology document, which withdraws the declaration that the data of `node` are lost.
+
+    It is for a member that has come back with its data before an empty node has replaced it.
+    """
     return document.successor(lost=[each for each in document.lost if each != node])
 
 
 def abort(document: Document, down: Container[NodeId] = ()) -> Document:
-    """Returns the next topology document, which takes back the change of members or of N that is under way.
+    """Returns the next topology document, which takes back an unfinished change of the members or of a replication factor.
 
-    Slots that have already moved will move back, and a node that was joining leaves again. If that node is `down` and serves
-    no slot yet, it is removed instead. Raises ChangeRefused if no change is under way.
+    Slots that have already moved will move back. A node that was joining will hand its slots over and leave. If such a node
+    is in `down` and serves no slot yet, it is removed at once. Raises ChangeRefused if no change is under way, or if too few
+    members would be left.
     """
     if not document.settled:
         raise ChangeRefused("no change of the members is under way")
@@ -348,10 +365,11 @@ def abort(document: Document, down: Container[NodeId] = ()) -> Document:
 
 
 def is_to_plan(document: Document) -> bool:
-    """Returns whether moves should be planned now: members or weights have changed, no slot moves, and no node is being
-    filled.
+    """Returns whether new moves of slots should be planned now.
 
-    A replacement for a lost node gets its data first, because it would not copy slots that move meanwhile.
+    That is so if the members, their weights or racks, or a replication factor have changed since the last plan, and no slot
+    is moving. Planning also waits while the replacement of a lost member copies its data, because the replacement would miss
+    slots that move meanwhile.
     """
     return document.unplanned and not (document.table.routes or document.bootstrapping)
 
@@ -365,29 +383,34 @@ def plan_moves(document: Document, owners: Sequence[PreferenceList]) -> Document
 
 
 def new_owners(document: Document) -> set[NodeId]:
-    """Returns the nodes that will become an owner of some slot with that slot's next move."""
+    """Returns the nodes that are next in line to become an owner of some slot. A slot gets its planned owners one at a time."""
     return {node for lists, _ in document.routes if len(lists) > 1 for node in lists[1] if node not in lists[0]}
 
 
 def can_start(document: Document, node: NodeId) -> bool:
-    """Returns whether the node can begin to copy slots: moves to it are planned, and none is in progress."""
+    """Returns whether `node` can begin to copy slots: some slots are planned to move to the node, and no move to it is in
+    progress.
+    """
     phases = {phase for lists, phase in document.routes if _arriving(lists) == node}
     return phases == {PLANNED}
 
 
 def start_copying(document: Document, *nodes: NodeId) -> Document | None:
-    """Returns the next topology document, in which these nodes begin to copy their next batch of planned slots.
+    """Returns the next topology document, in which each of `nodes` begins to copy a batch of the slots that are planned to
+    move to it.
 
-    Returns None if none of them can begin, because it has no planned slots or has not finished its previous batch.
+    A node is skipped if no slots wait for it, or if its previous batch is unfinished. Returns None if all nodes are skipped.
     """
     builder = _TableBuilder(document)
     return builder.document() if builder.start(nodes) else None
 
 
 def end_copying(document: Document, *nodes: NodeId) -> Document | None:
-    """Returns the next topology document, in which these nodes have copied their new slots and answer reads for them.
+    """Returns the next topology document, in which `nodes` have finished copying their new slots, and answer reads for these
+    slots.
 
-    The earlier owners still get the writes. Returns None if the nodes were copying no slots.
+    A member that hands such a slot over still gets the slot's writes, until `end_moves`. Returns None if the nodes were
+    copying no slots.
     """
 
     def copied(route: Route) -> Route:
@@ -402,24 +425,26 @@ def end_copying(document: Document, *nodes: NodeId) -> Document | None:
 
 
 def end_moves(document: Document, *nodes: NodeId) -> Document | None:
-    """Returns the next topology document, which ends the moves of the slots for which these nodes, as new owners, answer
-    reads.
+    """Returns the next topology document, which completes the moves of the slots that `nodes` have copied and already serve.
 
-    The earlier owners then no longer get the writes of those slots, and the nodes begin to copy their next slots. Returns
-    None if there is no such move.
+    The members that have handed these slots over no longer get their writes. `nodes` begin to copy their next batch of slots.
+    Returns None if there is no move to complete.
     """
     return _next_step(document, partial(_ended, lambda lists: _arriving(lists) in nodes), *nodes)
 
 
 def gives_up(document: Document, node: NodeId) -> bool:
-    """Returns whether the node is planned to leave some slots without a successor, because N is being lowered."""
+    """Returns whether `node` is due to give up slots that no other node takes over, because the replication factor is being
+    lowered.
+    """
     return any(phase == PLANNED and _leaves_alone(node, lists) for lists, phase in document.routes)
 
 
 def give_up(document: Document, node: NodeId) -> Document | None:
-    """Returns the next topology document, in which the node has no vote in the slots that it leaves without a successor.
+    """Returns the next topology document, in which `node` begins to give up slots because the replication factor is being
+    lowered.
 
-    It still gets their writes. Returns None if nothing changes.
+    The node no longer counts in the quorums of these slots, but still gets their writes. Returns None if nothing changes.
     """
 
     def given_up(route: Route) -> Route:
@@ -429,9 +454,10 @@ def give_up(document: Document, node: NodeId) -> Document | None:
 
 
 def end_giving_up(document: Document, node: NodeId) -> Document | None:
-    """Returns the next topology document, in which the node is out of the slots that it leaves without a successor.
+    """Returns the next topology document, in which `node` no longer gets the writes of the slots that it is giving up.
 
-    Propose it once the other owners have all that the node has. Returns None if nothing changes.
+    A node gives slots up when the replication factor is lowered (`give_up`). Propose this document only after the slots'
+    other owners have received all the node's records of these slots. Returns None if nothing changes.
     """
     return _next_step(document, partial(_ended, partial(_leaves_alone, node)))
 
@@ -449,9 +475,11 @@ def _next_step(document: Document, change: Callable[[Route], Route], *starts: No
 
 
 def depart(document: Document, node: NodeId) -> Document | None:
-    """Returns the next topology document, without a leaving member that has handed over all its slots.
+    """Returns the next topology document, in which `node`, a leaving member that has handed over all its slots, is no member
+    any more.
 
-    The member proposes this itself. Returns None while it owns a slot, or any moves are pending or still to be planned.
+    The leaving member proposes this document itself. Returns None while the member owns a slot, or while any slot still has
+    to move.
     """
     builder = _TableBuilder(document)
     if builder.has_moves or document.unplanned or builder.owns(node):
@@ -462,9 +490,9 @@ def depart(document: Document, node: NodeId) -> Document | None:
 def steps(present: PreferenceList, planned: PreferenceList, host_of: Mapping[NodeId, Machine]) -> list[PreferenceList]:
     """Returns the preference lists through which a slot goes from `present` to `planned`, changing one owner at a time.
 
-    The last list is `planned`. `host_of` has the machine of each owner. A new owner replaces an owner on its own machine, or
-    else in its rack. So if both `present` and `planned` have their copies on different machines or racks, the lists between
-    them do, too.
+    The last list is `planned`. `host_of` maps each owner to its machine. A new owner preferably replaces a leaving owner on
+    the same machine, or else one in the same rack. So if `present` and `planned` both keep their copies on different machines
+    or racks, the lists in between do too.
     """
     leaving = [owner for owner in present if owner not in planned]
     lists: list[PreferenceList] = []
@@ -486,10 +514,13 @@ def steps(present: PreferenceList, planned: PreferenceList, host_of: Mapping[Nod
 
 
 class _TableBuilder:
-    """A working copy of a topology document's table of owners, from which the next document is made.
+    """A working copy of a topology document's table of slot owners, from which the document of the next epoch is made.
 
-    Slots with the same number share a route: their current and future owners. So most changes look at a few hundred routes,
-    and not at each slot.
+    A slot's *route* is its current list of owners, followed by the lists that it is planned to have. A *move* takes the slot
+    to the next list, and changes one owner. The move is first PLANNED. In the phase COPYING, the new owner copies the data.
+    In the phase SWITCHED, the new owner answers reads, and the earlier owner still gets the writes.
+
+    Many slots share one route. So most changes look at a few hundred routes, and not at each slot.
     """
 
     def __init__(self, document: Document, epoch: int = 0) -> None:
@@ -515,9 +546,10 @@ class _TableBuilder:
         return {node for lists, _ in self._used if nodes.intersection(lists[0]) for owners in lists for node in owners}
 
     def change(self, change: Callable[[Route], Route]) -> bool:
-        """Replaces each route by `change(route)`. Returns whether that changes which nodes store or serve any slot now.
+        """Replaces each route by `change(route)`. Returns whether any slot has got other current owners, or another phase of
+        its move.
 
-        Such slots are marked as changed in the new epoch.
+        The table records the next epoch as the time at which such a slot last changed.
         """
         routes = list(map(change, self._routes))
         differ = [new.present != old.present for new, old in zip(routes, self._routes, strict=True)]
@@ -526,7 +558,9 @@ class _TableBuilder:
         return any(differ[number] for number in set(self._numbers))
 
     def touch(self, node: NodeId) -> None:
-        """Marks the slots that this node owns as changed in the new epoch, because the node is no member any more."""
+        """Records the next epoch as the time of the last change for each slot that `node` owns. Call it when the node is
+        removed.
+        """
         self._touch([node in lists[0] for lists, _ in self._routes])
 
     def _touch(self, touched: Sequence[bool]) -> None:
@@ -550,9 +584,10 @@ class _TableBuilder:
         self.change(lambda _: next(following))
 
     def start(self, nodes: Collection[NodeId]) -> bool:
-        """Puts up to SLOTS_AT_ONCE planned slots of each node into the phase COPYING. Returns whether any slot was started.
+        """Puts up to SLOTS_AT_ONCE of the PLANNED moves to each of `nodes` into the phase COPYING. Returns whether any move
+        has started.
 
-        It skips a node that has an unfinished move.
+        It skips a node to which a slot is moving already.
         """
         busy = {_arriving(lists) for lists, phase in self._used if phase != PLANNED}
         room = {node: SLOTS_AT_ONCE for node in nodes if node not in busy}
@@ -570,11 +605,14 @@ class _TableBuilder:
         return bool(slots)
 
     def cancel(self, lost: NodeId | None = None, *, is_removed: bool = False) -> None:
-        """Cancels the planned and running moves of all slots, so that each slot keeps its current owners.
+        """Cancels the moves of all slots, so that each slot keeps its current owners. `lost` is a member that is gone, if
+        any.
 
-        A move whose new owner already answers reads goes on, unless that new owner is `lost`. If its earlier owner is `lost`,
-        and `is_removed` is set, it ends at once. An owner that was leaving a slot without a successor gets its vote back,
-        because it has had all writes meanwhile.
+        A SWITCHED move from one node to another goes on, unless its new owner is `lost`. Such a move is completed at once if
+        its earlier owner is `lost` and `is_removed` is set.
+
+        A SWITCHED move that only takes an owner away is cancelled. That owner can count in quorums again, because it has
+        received all writes meanwhile.
         """
 
         def cancelled(route: Route) -> Route:
@@ -593,10 +631,11 @@ class _TableBuilder:
         return make_table_of_routes(members, self._routes, self._numbers, self._changed)
 
     def document(self, departed: NodeId | None = None, **changes: Any) -> Document:
-        """Returns the next topology document with this table, and with any further `changes`.
+        """Returns the next topology document, with this table and with the field values in `changes`.
 
-        Once no slot has to move, the removed members and `departed` are dropped from the members. The change of the members
-        ends when no leaving member remains.
+        If no slot has to move any more, the document drops the removed members from its list of members. It then also drops
+        `departed`, a member that leaves of its own accord. If no other member is still leaving, it marks the change of
+        membership as finished.
         """
         before = self._before
         members = before.members
@@ -621,10 +660,11 @@ class _TableBuilder:
 def _route(
     present: PreferenceList, planned: PreferenceList, members: Mapping[NodeId, Member], former: Container[NodeId]
 ) -> Route:
-    """Returns the route of a slot: the lists of owners through which it goes from `present` to `planned`.
+    """Returns a slot's *route*: the lists of owners through which the slot goes from `present` to `planned`, one owner at a
+    time.
 
-    One data centre changes after another, and those that lose copies come last (T7). If N is lowered, removed owners are out
-    at once.
+    The owners change in one data centre after another. Data centres that end up with fewer copies come last (T7). In such a
+    data centre, surplus owners that are in `former`, the removed members, are left out from the start.
     """
     surplus = Counter(members[owner].dc for owner in present)
     surplus.subtract(members[owner].dc for owner in planned)
@@ -647,14 +687,18 @@ def _route(
 
 
 def _arriving(lists: Sequence[PreferenceList]) -> NodeId:
-    """Returns the node that the next move of a route makes an owner, or b"" if there is none. `lists` are the route's lists
-    of owners.
+    """Returns the node that becomes an owner of a slot with the slot's next move, or b"" if there is none.
+
+    `lists` has the slot's current preference list, followed by its planned lists.
     """
     return next((node for node in lists[1] if node not in lists[0]), b"") if len(lists) > 1 else b""
 
 
 def _leaves_alone(node: NodeId, lists: Sequence[PreferenceList]) -> bool:
-    """Returns whether the next move of a route takes the node out of the owners without a successor."""
+    """Returns whether a slot's next move takes `node` out of the owners, without putting another node in its place.
+
+    `lists` has the slot's current preference list, followed by its planned lists.
+    """
     return len(lists) > 1 and len(lists[1]) < len(lists[0]) and node in lists[0] and node not in lists[1]
 
 
@@ -666,9 +710,11 @@ def _member(document: Document, name: str) -> Member:
 
 
 def _check_copies(document: Document, members: Sequence[Member], buckets: Sequence[BucketRules]) -> None:
-    """Raises ChangeRefused if these members would be too few for the copies that the buckets' keys have now.
+    """Raises ChangeRefused if `members` would be too few in some data centre to keep as many copies of each key as it has
+    now.
 
-    A data centre may end as a whole, provided that each bucket has copies elsewhere.
+    Members with the weight 0 are leaving, and do not count. A data centre may lose all its members, provided that each of the
+    `buckets` is set to keep copies in another data centre.
     """
     left = Counter(member.dc for member in members if member.weight)
     datacenter_of = {member.id: member.dc for member in document.members}

@@ -38,7 +38,7 @@ T = TypeVar("T")
 
 
 class BySlot(Generic[T]):
-    """A value for each slot. It is stored once for all slots with the same route, so that a new document costs little."""
+    """A value for each hash slot. Many slots refer to the same stored value, so that replacing all values costs little."""
 
     def __init__(self, value: T) -> None:
         self.replace([value], bytes(ALL_SLOTS))
@@ -72,14 +72,19 @@ def _slot_mask(accepted: bytes, numbers: Sequence[int]) -> bytes:
 
 
 def _standing(document: Document) -> object:
-    """Returns the parts of a document that, besides a slot's route, decide its `Replicas`. While they stay equal, cached ones
-    are valid.
+    """Returns the fields of a topology document that affect every slot's `Replicas`, whoever the slot's owners are.
+
+    If two documents give equal results, the `Replicas` objects that were cached for one document are valid for the other.
     """
     return document.former, document.bootstrapping, bool(document.survivors)
 
 
 class Topology:
     """The current topology document, unpacked into tables in which a request looks up the owners of a slot.
+
+    The document is the cluster's agreed configuration, and its *epoch* rises with each change. Its *format* is a version
+    number, which says what features nodes may use. `sets` lists the distinct `Replicas`: the sets of nodes that store a slot,
+    each with its rules for counting votes in a quorum. A *local* consistency level counts only the owners in one data centre.
 
     The tables are changed in place, so references to them stay valid.
     """
@@ -119,8 +124,9 @@ class Topology:
         self._set_sizes: dict[range, Counter[int]] = {}
 
     def set_sizes(self, slots: range) -> Counter[int]:
-        """Returns how many of these slots each set of replicas has, by its index in `sets`. The caller must not change the
-        result.
+        """Counts how many of these slots are stored by each entry of `sets`, and returns the counts by the entry's index.
+
+        The result is cached, so the caller must not change it.
         """
         if slots not in self._set_sizes:
             self._set_sizes[slots] = Counter(self.owner_set[slots.start : slots.stop])
@@ -144,11 +150,11 @@ class Topology:
         return scoped
 
     def reachable(self, number: int, scope: int, is_up: Callable[[NodeId], bool]) -> Replicas:
-        """Returns the replicas `sets[number]` with the votes that count for a sloppy quorum in this scope (R10).
+        """Returns the replicas `sets[number]`, with votes only for the nodes that count for a sloppy quorum (R10).
 
-        The result is that of `in_scope`, with one exception. If this node's data centre has no owner, a local level uses the
-        owners of another data centre. If all of those are down, the first data centre with an owner that is up counts
-        instead.
+        `scope` says which data centres the consistency level counts. The result is normally that of `in_scope(number,
+        scope)`. It differs only for a local level, when this node's data centre has no owner. `in_scope` then picks another
+        data centre. If all owners there are down, this method picks the first data centre by name in which an owner is up.
         """
         replicas = self.in_scope(number, scope)
         if replicas.datacenter in (None, self.datacenter) or any(map(is_up, replicas.serving)):
@@ -168,10 +174,11 @@ class Topology:
         return any(part.is_majority(nodes) for part in scope.groups)
 
     def part(self, replicas: Replicas, datacenter: str) -> Replicas:
-        """Returns the replicas in one data centre. The nodes elsewhere become `distant`: they get the writes, but have no
-        vote.
+        """Returns a copy of `replicas` in which only the nodes in `datacenter` have votes.
 
-        A slot never moves from one data centre to another in one step (T7), so both partners of a move are on the same side.
+        The other nodes are listed in the copy's field `distant`, and still get the writes. A slot never moves directly from a
+        node in one data centre to a node in another (T7). So the two nodes of a move are both inside `datacenter`, or both
+        outside.
         """
         here = {node for node in replicas.writers if self.datacenter_of[node] == datacenter}
         return Replicas(
@@ -186,9 +193,10 @@ class Topology:
         )
 
     def _local_datacenter(self, owners: PreferenceList) -> str:
-        """Returns the data centre whose owners count for local levels: this node's own, if any of the owners is there.
+        """Returns the data centre that a local consistency level uses for a slot with these owners.
 
-        Otherwise it returns the owners' first data centre by name, so that all nodes here use the same.
+        That is this node's data centre, if one of the owners is there. Otherwise it is the owners' data centre with the first
+        name in sort order, so that all nodes of this node's data centre make the same choice.
         """
         names = {self.datacenter_of[owner] for owner in owners}
         return self.datacenter if self.datacenter in names else min(names, default="")
@@ -203,7 +211,9 @@ class Topology:
         return slots[0] if epoch >= self.changed_max else max(slots, key=self.changed.__getitem__)
 
     def stores(self, node: NodeId, slot: int) -> bool:
-        """Returns whether the node gets the writes of this slot, as an owner or as the extra node of a move."""
+        """Returns whether the node gets the writes of this slot: as an owner, or because the slot is moving to or from the
+        node.
+        """
         return node in self.sets[self.owner_set[slot]].writers
 
     def slots_where(self, chosen: Callable[[Replicas], bool]) -> bytes:
@@ -211,9 +221,10 @@ class Topology:
         return _slot_mask(bytes(map(chosen, self.sets)), self.owner_set)
 
     def current_member(self, node: NodeId) -> NodeId | None:
-        """Returns the node itself if it is a member, the member that has replaced it if it was replaced, and otherwise None.
+        """Returns the id of the member that now has the place of `node`, or None if no member has.
 
-        A newcomer that only reuses the name of a member which has left or was removed is no replacement.
+        That is `node` itself if it is still a member, or else the node that has replaced it after the loss of its data. A
+        member that has left or was removed has no replacement, even if a newcomer reuses its name.
         """
         if node in self.members or node not in self.former:
             return node if node in self.members else None
@@ -248,10 +259,10 @@ class Topology:
         return self.format >= feature
 
     def older_members(self, document: Document, needed: int) -> list[str]:
-        """Returns the names of the document's members that may be unable to read the format `needed` (T6).
+        """Returns the names of the members in `document` that may be unable to read the format `needed` (T6).
 
-        A member that has been down since this node started is assumed to read the current format and FORMAT_BEFORE, but no
-        newer format.
+        Members report their newest format when they connect. A member that has not connected since this node started is
+        assumed to read the current document's format and that of the previous release, but no newer format.
         """
         known = max(self.format, FORMAT_BEFORE)
         members = [member for member in document.members if member.id not in document.former_ids]
@@ -319,12 +330,14 @@ class Topology:
         self.nearest.derive(self.serving, cache(self.nearest_first) if self.distances else None)
 
     def _distances(self, document: Document) -> dict[NodeId, int]:
-        """Returns a rank for each other member, which grows with its distance from this node: same machine, same rack, or
-        further.
+        """Returns a number for each other member, which is the lower the more this node prefers to send requests to that
+        member.
 
-        A slow member ranks behind the other members of this data centre. It still ranks before all members of other data
-        centres, because these may not act in its place (R12). Returns {} if all members of this data centre have the same
-        rank.
+        Members on the same machine come first, then those in the same rack, and then the others. A member that has been
+        answering slowly comes behind the other members of this data centre. It still comes before all members of other data
+        centres, because those may not act in its place (R12).
+
+        Returns {} if all other members of this data centre would get the same number.
         """
         machines = {member.id: machine_of(member) for member in document.members}
         own = machines.pop(self.me, None)
@@ -335,11 +348,12 @@ class Topology:
         return distances if len({far for node, far in distances.items() if node not in self.distant}) > 1 else {}
 
     def nearest_first(self, owners: PreferenceList) -> PreferenceList:
-        """Returns the owners sorted by distance from this node: same machine, same rack, the others, and then slow owners
-        (R1).
+        """Returns the owners sorted by their distance from this node: same machine, same rack, and then the others (R1).
 
-        If this node is an owner itself, the order stays as it is. An owner forwards an operation only to reach the first
-        owner of the preference list, however far that is.
+        Owners that have been answering slowly come behind the other owners of their data centre.
+
+        If this node is one of the owners, the order stays as it is. The reason is that an owner forwards an operation only
+        when the first owner of the preference list has to handle it, so distance does not matter.
         """
         if not self.distances or self.me in owners:
             return owners
@@ -358,8 +372,10 @@ class Topology:
         return Replicas(owners, self._serving(owners), filling=filling, removed=removed)
 
     def _kind(self, route: Route) -> tuple[PreferenceList, Replicas]:
-        """Returns the preference list and the `Replicas` of a slot with this route. During a move, the latter include the
-        extra node.
+        """Returns the preference list and the `Replicas` that apply now to a slot. `route` has the slot's current and planned
+        owners.
+
+        While the slot moves between two nodes, the preference list has only one of them, and the `Replicas` have both.
         """
         lists, phase = route
         present = lists[0]

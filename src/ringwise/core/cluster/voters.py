@@ -16,11 +16,14 @@ VOTERS_MAX = 7  # three may be down; more voters would only make every change sl
 
 
 def choose_voters(members: Sequence[Member], voters: Sequence[NodeId]) -> list[NodeId]:
-    """Returns the members that will vote on the next topology document: an odd number, and at most seven.
+    """Returns the ids of the *voters*, the members that will decide on the next topology change by Paxos.
 
-    A fourth voter would need one more vote, and tolerate no more failures than three. Data centres alternate, and so do the
-    racks and machines in each, so that the loss of one costs few votes. As far as that allows, the current `voters` stay.
-    There are fewer than seven if more machines may then fail: five machines have five voters.
+    The voters are spread evenly over data centres, racks and machines, so that one failure costs few votes. The current
+    `voters` stay as far as that allows.
+
+    The number of voters is odd, because one more voter would enlarge the majority without tolerating another failure. The
+    number is at most seven. It is lower if fewer voters tolerate more failed machines: five machines get five voters, however
+    many members they run.
     """
     seats = {node: seat for seat, node in enumerate(voters)}
     candidates = sorted(members, key=lambda member: seats.get(member.id, len(seats)))

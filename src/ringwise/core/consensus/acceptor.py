@@ -46,8 +46,10 @@ def _only_reads(question: PrepareStep | AcceptStep) -> bool:
 
 
 def _unlogged(vote: StepVote, only_reads: bool) -> StepVote:
-    """Returns the vote to send instead of `vote` when this node's log has failed. A prepare that only reads is still
-    answered, but as not logged. Anything else is refused.
+    """Returns the Paxos vote to send in place of `vote` when this node's commit log has failed.
+
+    `only_reads` says that `vote` answers a prepare for an operation that writes nothing. The result is then `vote` with
+    `is_logged` cleared. Otherwise the result is a refusal.
     """
     return structs.replace(vote, is_logged=False) if only_reads else StepVote(vote.id, messages.NOT_WRITING)
 
@@ -58,11 +60,15 @@ class _AfterLog(Struct):
 
 
 class StepAcceptor(VoteTable):
-    """The Paxos acceptor of this node. It votes on the prepares and accepts of all leaseholders, this node included.
+    """The Paxos acceptor of this node for operations on keys. It answers each prepare and accept with a *vote*.
 
-    A *step* is an update, a MULTI or a script on one group of keys. It is *open* from its prepare until it is *settled*,
-    which means that a majority has stored its changes as ordinary records. Changes that are accepted but not yet settled are
-    *pending*.
+    A *group* is a set of keys with the same hash tag. The *leaseholder* is the node that holds the group's lease, and acts as
+    the Paxos proposer. It may be this node. A *step* is one update, MULTI or script on a group. A step is *open* from its
+    prepare until it is *settled*, which means that a majority has stored its changes as ordinary records. Changes that are
+    accepted but not yet settled are *pending*.
+
+    A *plain SET* is a write that bypasses Paxos. A step *hides* a plain SET if it overwrites the SET without having seen it.
+    A *turn* is one pass of the event loop.
     """
 
     def __init__(self, shared: SharedState, granter: Granter, replica: Replica) -> None:
@@ -92,8 +98,10 @@ class StepAcceptor(VoteTable):
         self.after_log(logged, any(each.is_synced for each in message.questions))
 
     def _vote_for(self, link: Link, message: PrepareStep | AcceptStep) -> StepVote:
-        """Returns the vote on another node's prepare or accept. If this vote completes the majority for an accept, the
-        changes are also stored as ordinary records at once.
+        """Returns this node's vote on a prepare or accept that another node has sent.
+
+        An accept may say that this node's vote completes the majority. If this node accepts it, it then also stores the
+        changes as ordinary records at once, unless they may hide a plain SET.
         """
         self._shared.requests += 1
         if isinstance(message, PrepareStep):
@@ -112,8 +120,10 @@ class StepAcceptor(VoteTable):
         return vote
 
     def receive_several(self, link: Link, message: AcceptSteps) -> None:
-        """Votes on the accepts of several single-key steps together, and stores their changes if it accepts them. It leaves
-        the changes pending if they may hide a plain SET, which the vote then reports.
+        """Handles a message with the accepts of several single-key steps, and sends back one vote for all of them.
+
+        If this node accepts the steps, it also stores their changes as ordinary records. But if the changes may hide a plain
+        SET, they stay pending, and the vote reports that SET.
         """
         # hot path
         if self._early is not None:
@@ -148,8 +158,9 @@ class StepAcceptor(VoteTable):
             self.tell(StepVote(message.id), lambda told: self._peers.post(link, encode(told)))
 
     def _with_passed_sets(self, vote: StepVote, chunk: Chunk) -> StepVote:
-        """Returns the vote with the plain SETs added that the changes in `chunk` have not seen, and may hide. The leaseholder
-        has to know of these SETs before any owner stores a change (R11).
+        """Returns `vote` with a list of the plain SETs that the changes in `chunk`, a batch of changed records, may hide.
+
+        The leaseholder has to learn of these SETs before any replica stores the changes (R11).
         """
         rows = zip(chunk.slots, chunk.row_keys, chunk.bases, strict=True)
         passed = []
@@ -161,8 +172,10 @@ class StepAcceptor(VoteTable):
         return structs.replace(vote, passed=tuple(passed))
 
     def _vote_on_all(self, leaseholder: NodeId, message: AcceptSteps, chunk: Chunk) -> StepVote:
-        """Returns one vote for all steps of the message, which is a refusal if any of them must be refused. It records
-        nothing.
+        """Returns one vote on the accepts of all steps in `message`. The vote is a refusal if any of the steps must be
+        refused.
+
+        `chunk` has the decoded changes of the steps. The call does not change this acceptor's state.
         """
         if self._store.failed or self._store.is_full:
             return StepVote(message.id, messages.NOT_WRITING)
@@ -180,8 +193,11 @@ class StepAcceptor(VoteTable):
         return StepVote(message.id)
 
     def _would_hide(self, slot: int, row_keys: Iterable[bytes]) -> bool:
-        """Returns whether making these keys linearizable could replace a plain SET that the leaseholder has not compared, and
-        that may still reach a majority (V10). A record that is not in memory counts as such a SET.
+        """Returns whether a linearizable step on the keys `row_keys` could hide a plain SET that this node has received
+        (V10).
+
+        The danger is a SET that the leaseholder has not seen, and that may still reach a majority of the replicas. It also
+        returns True if a key's record is not in memory, because the record cannot be checked then.
         """
         return any((record := self._store.find(slot, row_key)) is None or is_set_aside(record) for row_key in row_keys)
 
@@ -189,8 +205,9 @@ class StepAcceptor(VoteTable):
         self._peers.post(link, encode(Wanted(name)))
 
     def vote(self, leaseholder: NodeId, message: PrepareStep | AcceptStep) -> StepVote:
-        """Promises the ballot of a prepare, or accepts the changes of an accept, and returns the vote, which may be a
-        refusal. The vote counts only once it is logged, so pass it through `tell`.
+        """Promises the ballot of a prepare, or accepts the changes of an accept. Returns the vote, which may be a refusal.
+
+        The vote must not be counted before the commit log has it. So pass the vote to `tell`, which waits for the log.
         """
         # hot path
         topology = self._topology
@@ -244,8 +261,11 @@ class StepAcceptor(VoteTable):
         return StepVote(message.id, 0, group.accepted, group.changes, self._differing(message), has_doubt, crossing)
 
     def refusal(self, leaseholder: NodeId, epoch: int, name: bytes, slot: int) -> int:
-        """Returns why a question from this topology epoch must be refused, or 0. BEHIND means that this node's topology is
-        older. STALE means that the slot has moved, the bucket was flushed, or the leaseholder is no longer a member.
+        """Returns an error code if a prepare or accept must be refused because the topology has changed, and otherwise 0.
+
+        `epoch` is the version of the leaseholder's topology, and `name` identifies the group. BEHIND means that this node's
+        topology is older than `epoch`. STALE means that the slot's owners have changed since `epoch`, the group's keys were
+        flushed or dropped, or the leaseholder is no longer a member.
         """
         topology = self._topology
         if epoch > topology.epoch:
@@ -254,7 +274,10 @@ class StepAcceptor(VoteTable):
         return messages.STALE if is_void or topology.changed[slot] > epoch else 0
 
     def _check_read_only(self, message: PrepareStep) -> StepVote:
-        """Answers a prepare without a ballot: it reports the keys that differ and whether a step is open, and promises
+        """Returns the vote on a prepare that has no ballot, and only checks whether the leaseholder's copy of some keys is
+        current.
+
+        The vote lists the keys whose records differ on this node, and says whether a step on the group is open. It promises
         nothing.
         """
         accepted = NO_BALLOT
@@ -264,8 +287,11 @@ class StepAcceptor(VoteTable):
         return StepVote(message.id, 0, accepted, b"", self._differing(message), message.name in self._open)
 
     def _differing(self, message: PrepareStep) -> list[int]:
-        """Returns the positions of the prepare's keys whose checksums differ from this node's, or whose records are not in
-        memory.
+        """Returns the indexes into `message.row_keys` of the keys for which this node may have another record than the
+        leaseholder.
+
+        It compares the checksums in the message with those of this node's records. A record that is not in memory counts as
+        different.
         """
         # hot path
         if not message.checksums:
@@ -277,12 +303,13 @@ class StepAcceptor(VoteTable):
         return [at for at, pair in enumerate(zip(own, message.checksums, strict=False)) if pair[0] != pair[1]]
 
     def _crossing(self, other: GroupVotes) -> bytes:
-        """Returns the ballot of an open step in `other` that has to end before a new step on the group begins, or NO_BALLOT.
-        A group has two lanes of ballots, one for local levels and one for all owners, and `other` is the lane that the new
-        step does not use.
+        """Returns the ballot of an open step in `other` that must finish before a new step on the group begins, or NO_BALLOT.
 
-        An open step that only reads does no harm, and is ignored. The exception is a lane that is no longer in use, because
-        nobody else would end the step there.
+        A group has two separate Paxos states. One is for steps that need a majority in one data centre, and one for steps
+        that need a majority of all replicas. `other` is the state that the new step does not use.
+
+        An open step that only reads does no harm, and is normally ignored. It is not ignored if no new steps use `other` any
+        more, because nobody else would finish it.
         """
         matters = other.may_change or self.scope_at(other.slot, other.scope) != other.scope
         return other.near if matters and other.near > other.settled else NO_BALLOT
@@ -290,20 +317,27 @@ class StepAcceptor(VoteTable):
     def tell(
         self, vote: StepVote, then: Callable[[StepVote], None], only_reads: bool = False, is_synced: bool = False
     ) -> None:
-        """Calls `then` with the vote once the log has it, or the disk if `is_synced`. If the log has failed, `then` gets a
-        refusal instead, or for a prepare that `only_reads` a vote that is marked as not logged.
+        """Calls `then` with the vote once the commit log has the vote. With `is_synced`, it also waits for an fsync of the
+        log.
+
+        If the log has failed, `then` gets a refusal instead. `only_reads` says that the vote answers the prepare of a step
+        that writes nothing. Such a vote survives a failed log, but is marked as not logged.
         """
         self.after_log(lambda: then(_unlogged(vote, only_reads) if self._store.failed else vote), is_synced)
 
     def after_log(self, then: Callable[[], None], is_synced: bool = False) -> None:
-        """Calls `then` when the log has the entries of this turn, after the acknowledgements of its writes. It also waits for
-        the sync to disk if the sync mode demands that (S3), or with `is_synced`.
+        """Calls `then` once the commit log has all entries of this turn, and this turn's writes have been acknowledged.
+
+        It also waits for an fsync of the log if `is_synced` is set, or if the node's sync mode demands that (S3).
         """
         self.waiting.append(_AfterLog(partial(self._shared.synced_log.after, then) if is_synced else then))
         self._turn.asked |= turn_end.VOTES
 
     def note_logged(self) -> None:
-        """Runs the callbacks of `after_log` that are due, at the end of a turn. Those that need a sync wait for a later turn."""
+        """Runs the callbacks that `after_log` has queued, now that the turn has ended and the commit log has its entries.
+
+        A callback that still needs an fsync of the log stays queued for a later turn.
+        """
         store = self._store
         waiting = self.waiting
         if store.failed or not store.waits_for_sync:
