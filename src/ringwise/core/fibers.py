@@ -33,7 +33,10 @@ _PENDING = object()
 
 
 class Cancelled(BaseException):
-    """Ends a fiber whose node has stopped, or whose reply nobody wants. No command or script catches it."""
+    """Is raised in a fiber (a greenlet) to end its work, because the node has stopped or nobody wants the result.
+
+    No command or script catches this exception.
+    """
 
 
 class Fiber(greenlet):
@@ -53,7 +56,9 @@ current = cast("Callable[[], Fiber]", getcurrent)
 
 
 class Fibers:
-    """Starts and resumes the fibers of one node, and keeps idle ones for reuse."""
+    """Starts and resumes the *fibers* of one node, which are greenlets that run work that has to wait. Keeps idle fibers for
+    reuse.
+    """
 
     def __init__(self) -> None:
         self.waiting: dict[Fiber, None] = {}
@@ -61,9 +66,10 @@ class Fibers:
         self._maker: greenlet | None = None
 
     def start(self, work: Callable[[*Ts], object], *arguments: *Ts) -> None:
-        """Runs `work` on a fiber, and returns when it ends or first waits.
+        """Runs `work` on a fiber, and returns as soon as `work` ends or waits for the first time.
 
-        An exception of the work is raised here, or in the later call that has resumed the fiber.
+        If `work` raises an exception before it waits, this call raises it. After a wait, the call that has resumed the fiber
+        raises it.
         """
         # hot path
         fiber = self._idle.pop() if self._idle else self._new_fiber()
@@ -84,7 +90,8 @@ class Fibers:
     def cancel_all(self) -> None:
         """Ends all waiting fibers by raising Cancelled in them, because the node has stopped.
 
-        As after a crash, other nodes finish or drop the steps that it has proposed (R12).
+        A fiber may have proposed a change by Paxos. Other nodes finish or drop that change, as they would after a crash
+        (R12).
         """
         waiting = self.waiting
         self.waiting = {}
@@ -127,7 +134,9 @@ def _serve() -> None:
 
 
 class Future:
-    """An outcome for which one fiber waits. Only the first one counts, so a timer may race with an answer."""
+    """Holds an outcome for which one fiber (a greenlet) waits. Only the first call of `set` counts, so a timeout and an
+    answer may both call it.
+    """
 
     _outcome: Any = _PENDING
     _fiber: Fiber | None = None
@@ -167,9 +176,11 @@ def _wait_watched(fiber: Fiber) -> None:
 
 
 def wait(request: Callable[[Callable[..., None]], object]) -> Any:
-    """Calls `request` with a callback, suspends the fiber until that is called, and returns the callback's argument.
+    """Calls `request` with a callback, and suspends the current fiber (a greenlet) until the callback is called. Returns the
+    callback's argument, or raises that argument if it is a Failure.
 
-    An argument that is a Failure is raised instead. `request` itself runs without pauses between time slices.
+    Long work on a fiber normally pauses now and then to let other work run. These pauses are off during the call of
+    `request`.
     """
     future = Future()
     fiber = current()
@@ -188,10 +199,10 @@ def wait_for_each(
     at_once: int,
     until_failure: bool = False,
 ) -> dict[K, Any]:
-    """Calls `request` with each item and a callback, `at_once` items at a time, and returns the outcomes by item.
+    """Calls `request(item, callback)` for each item, and returns a dict from each item to the argument that its callback got.
 
-    The fiber waits meanwhile. A Failure is returned as an outcome, and not raised. With `until_failure`, the first Failure
-    ends the wait.
+    The items are requested in batches of `at_once`. The current fiber (a greenlet) waits for each batch. A Failure is put
+    into the dict like any other argument, and is not raised. With `until_failure`, the function returns at the first Failure.
     """
     outcomes: dict[K, Any] = {}
     left = iter(items)
@@ -216,8 +227,12 @@ def wait_for_each(
 
 
 class Semaphore:
-    """Admits a number of fibers at a time, in the order in which they come. `later` calls its argument after the present work,
-    which the next fiber must not interrupt."""
+    """Lets at most `count` fibers (greenlets) into a `with` block at a time. Further fibers wait, and enter in the order of
+    their arrival.
+
+    `later` schedules a function to run after the current work. The semaphore wakes the next fiber through `later`, so that
+    this fiber does not interrupt the one that is leaving the block.
+    """
 
     def __init__(self, count: int, later: Callable[[Work], None]) -> None:
         self._free = count

@@ -23,21 +23,22 @@ _BURST = 1 << 22  # so many writes may a key be ahead of that count
 
 
 def stamp_at(wall_ms: int) -> int:
-    """Returns the smallest stamp of a wall-clock millisecond."""
+    """Returns the smallest timestamp of the hybrid logical clock that falls into the wall-clock millisecond `wall_ms`."""
     return wall_ms << LOGICAL_BITS
 
 
 def wall_of(stamp: int) -> int:
-    """Returns the wall-clock time of a stamp, in milliseconds."""
+    """Returns the wall-clock part of a timestamp of the hybrid logical clock, in milliseconds."""
     return stamp >> LOGICAL_BITS
 
 
 def stamp_above(greatest: int, stamp: int) -> int:
-    """Returns the stamp for a new write to a key whose greatest stamp is `greatest`, given the clock's present `stamp`.
+    """Returns the timestamp for a new write to a key. `greatest` is the key's greatest timestamp so far, and `stamp` is the
+    current time of the hybrid logical clock.
 
-    That is `stamp` if it is greater, and otherwise normally `greatest` + 1. If `greatest` is far in the future, the step
-    above it is chosen so that the low bits of the result follow the milliseconds of the wall clock. Of two writes that do not
-    know of each other, the later one then still wins.
+    The result is `stamp` if that exceeds `greatest`, and otherwise normally `greatest` + 1. If `greatest` is more than a
+    minute ahead of `stamp`, the increment is chosen so that the low bits of the result follow the wall clock's milliseconds.
+    So the later of two concurrent writes still gets the greater timestamp.
     """
     if stamp > greatest:
         return stamp
@@ -47,7 +48,11 @@ def stamp_above(greatest: int, stamp: int) -> int:
 
 
 class HybridClock:
-    """Issues the stamps of one node. `last` is the greatest stamp that it has issued or observed, also before a restart."""
+    """Issues the timestamps (*stamps*) of one node, as a hybrid logical clock. A stamp is an integer that consists of
+    wall-clock milliseconds and a 16-bit counter.
+
+    `last` is the greatest stamp that the clock has issued or observed, including stamps from before a restart.
+    """
 
     __slots__ = ("_peak", "floor", "last", "max_offset_ms")
 
@@ -58,9 +63,7 @@ class HybridClock:
         self._peak = 0  # the greatest stamp from the future that this clock has had or issued
 
     def next(self, wall_ms: int) -> int:
-        """Returns a new stamp: that of the wall clock if this is greater than the last stamp, and otherwise the last stamp
-        plus one.
-        """
+        """Returns a new stamp, which is the greater of the stamp for `wall_ms` and `last` + 1."""
         stamp = wall_ms << LOGICAL_BITS
         if stamp <= self.last:
             stamp = self.last + 1
@@ -68,10 +71,10 @@ class HybridClock:
         return stamp
 
     def advance(self, wall_ms: int, logical: int = 0) -> None:
-        """Moves the clock forward to the wall clock. If the wall clock is more than `max_offset_ms` behind, it moves the
-        clock back.
+        """Moves this clock forward to the wall-clock time `wall_ms`. If this clock is more than `max_offset_ms` ahead of
+        `wall_ms`, moves it back to `wall_ms` instead.
 
-        `logical` is the fraction of the millisecond, in 65,536ths.
+        `logical` adds a fraction of a millisecond to `wall_ms`, in 65,536ths.
         """
         # hot path
         stamp = (wall_ms << LOGICAL_BITS) + logical
@@ -81,8 +84,9 @@ class HybridClock:
             self.rewind(wall_ms)
 
     def issue(self) -> int:
-        """Returns a new stamp for a write, two above the last one. The stamp between is left for the result of a merge
-        function (V6).
+        """Returns a new stamp for a write, which is `last` + 2.
+
+        The gap leaves a free stamp above each write. A merge of conflicting versions uses that stamp for its result (V6).
         """
         # hot path
         self.last = stamp = self.last + 2
@@ -128,7 +132,10 @@ class HybridClock:
         return self.last
 
     def rewind(self, wall_ms: int) -> None:
-        """Sets this clock back to the wall clock, which was set back. Frames from before are now refused as from the future."""
+        """Sets this clock back to `wall_ms`, after the machine's wall clock was set back.
+
+        Messages that carry stamps from before the correction are now refused, because those stamps lie too far in the future.
+        """
         self._peak = max(self._peak, self.last)
         self.last = stamp_at(wall_ms)
         self.floor = min(self.floor, self.last)

@@ -12,7 +12,7 @@ LATE_MS = LINGER_MS + 5_000  # the expiry index may have a key so long after its
 
 
 class KnownExpiries:
-    """Remembers the expiries that this node has found lately, so that it reports each only once."""
+    """Remembers the expiries of keys that this node has found lately, so that the node reports each expiry only once."""
 
     def __init__(self) -> None:
         self._old_ms = NEVER  # expiries up to this time are no news
@@ -22,16 +22,18 @@ class KnownExpiries:
         self._generation_ms = 0  # when the present one began
 
     def begin(self, wall_ms: int) -> None:
-        """Sets the time from which expiries count as new, unless it is set already. Before that time, events were off, or
-        this node did not run.
+        """Makes expiries from `wall_ms` on count as new, unless a start time is set already.
+
+        Earlier expiries are not reported, because keyspace notifications were off then, or this node was not running.
         """
         if self._old_ms == NEVER:
             self._old_ms = wall_ms - 1
 
     def add(self, row_key: bytes, ends_ms: int, of_fields: bool = False) -> bool:
-        """Remembers that a key has expired at `ends_ms`, and returns whether that expiry is new, and recent enough to report.
+        """Remembers that a key has expired at `ends_ms`. Returns whether that expiry is new, and recent enough to report.
 
-        With `of_fields`, it is an expiry of hash fields, which also stands for all earlier expiries of that hash.
+        With `of_fields`, only some fields of a hash have expired. Such an expiry is new only if it is later than all
+        remembered expiries of that hash.
         """
         known = self._known.get(row_key, 0), self._known_before.get(row_key, 0)
         is_news = ends_ms > self._old_ms and (ends_ms > max(known) if of_fields else ends_ms not in known)
@@ -40,8 +42,9 @@ class KnownExpiries:
         return is_news
 
     def forget(self, done_ms: int, wall_ms: int) -> None:
-        """Forgets old expiries, now that the store has found all expiries up to `done_ms`. Expiries from well before that
-        time no longer count as new.
+        """Forgets old expiries. The caller states that the store has found all expiries up to the time `done_ms`.
+
+        From now on, an expiry that lies LATE_MS or more before `done_ms` does not count as new.
         """
         self._old_ms = max(self._old_ms, done_ms - LATE_MS)
         if self._old_ms >= self._generation_ms:

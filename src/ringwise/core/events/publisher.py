@@ -37,10 +37,12 @@ _EXPIRY_LETTERS = frozenset(letter for events in _OF_EXPIRY.values() for letter,
 
 
 class Announcement(Sink):
-    """Collects the key events of one write or step, to be published when that is acknowledged.
+    """Collects the keyspace notifications (*events*) of one change. `publisher` publishes them once the change is
+    acknowledged.
 
-    As a `Sink`, it receives the outcome of the write or step, and passes it on to `sink`. With `is_write`, it calls
-    `sink.stored` in place of `sink.updated`, because the client has sent a plain write that ran as a step.
+    A change is a plain write or a *step*, which is a read-modify-write, a MULTI or a script. The announcement also receives
+    the change's outcome, and passes the outcome on to the callbacks in `sink`. `is_write` means that the client has sent a
+    plain write. The announcement then reports success by `sink.stored`, even if the write had to run as a step.
     """
 
     def __init__(self, publisher: KeyEvents, bucket: Bucket, sink: Sink, is_write: bool = False) -> None:
@@ -58,8 +60,9 @@ class Announcement(Sink):
     # -- while it runs
 
     def begin(self) -> None:
-        """Starts an attempt of the step, which may run several times: discards the events of any earlier attempt, and moves
-        to the end of the publisher's queue.
+        """Starts a new attempt of the change, which may be tried several times.
+
+        Discards the events of any earlier attempt, and moves this announcement to the end of the publisher's queue.
         """
         self.events = []
         self._found = set()
@@ -136,10 +139,10 @@ class Announcement(Sink):
 
 
 class KeyEvents(NodeProtocol):
-    """Queues the key events of the changes that this node coordinates, and publishes them in order once the changes are
-    acknowledged.
+    """Queues the keyspace notifications (*key events*) of the changes that this node coordinates. Publishes the events in
+    order, once their changes are acknowledged.
 
-    The queue has an `Announcement` with the events of each write or step.
+    The queue has one `Announcement` for each change, which holds that change's events.
     """
 
     def __init__(self, shared: SharedState, broker: Broker, reads: ExpiryReads, started_ms: int) -> None:
@@ -194,16 +197,18 @@ class KeyEvents(NodeProtocol):
         return self.expiries.go_on() if self.expiries and self._topology.formed and not self._is_leaving else inf
 
     def note_away(self, member: NodeId) -> None:
-        """Notes that a member was paused, or that its link has broken. Its copies may be old, so other owners confirm and
-        publish its expiries, too.
+        """Notes that a member was paused, or that the link to it has broken.
+
+        That member may have missed writes. So other owners also confirm and publish the expiries that it would normally
+        publish.
         """
         if self.expiries is not None:
             self.expiries.away_ms[member] = self._now.wall_ms
             self._expiry_timer.wake()
 
     def leave(self) -> None:
-        """Stops publishing the expiries that this node finds, because a clean stop begins. The other owners publish them
-        instead.
+        """Stops publishing the expiries that this node finds, because the node is shutting down. The other owners of the
+        expired keys publish those expiries instead.
         """
         self._is_leaving = True
 
@@ -300,8 +305,8 @@ class KeyEvents(NodeProtocol):
         return any(self._receivers(channel) for name in names for channel, _ in self._messages(label, key, name))
 
     def primaries(self, slot: int, absent: Container[NodeId] = ()) -> list[NodeId]:
-        """Returns, for each data centre, the owner to which clients in cluster mode send this slot
-        (server/connection/cluster_map.py).
+        """Returns the slot's primary in each data centre. The primary is the owner to which Redis Cluster clients send their
+        commands for the slot (server/connection/cluster_map.py).
 
         Owners that are down or among `absent` are chosen last.
         """
@@ -318,11 +323,11 @@ class KeyEvents(NodeProtocol):
             self.expiries.note_all(expired, done_ms)
 
     def _tell_expiry(self, bucket: Bucket, expiry: Expiry, is_late: bool) -> None:
-        """Queues the events of an expiry for publishing. `is_late` says that this node has held the expiry back for a while,
-        to confirm it.
+        """Queues the events of an expiry for publishing. `is_late` means that this node has first waited for a confirmation
+        of the expiry. The events then carry their age.
 
-        In cluster mode, only a slot's primary delivers its events. A node that has come back since the expiry had no
-        subscribers then, so another owner is named as the primary.
+        Each event names the primary of the key's slot, because only that node delivers it to Redis Cluster clients. A node
+        that has been away since the expiry had no subscribers at that time, so another owner is preferred as the primary.
         """
         key = key_of(expiry.row_key)
         away_ms = self.expiries.away_ms if self.expiries else {}
@@ -335,9 +340,10 @@ class KeyEvents(NodeProtocol):
         self.acknowledge(announcement)
 
     def _note_vanished(self) -> None:
-        """Publishes the events of the records that the store has dropped by itself: their expiry if that has passed.
+        """Queues events for the records that the store has dropped without a client's command.
 
-        Otherwise the event is `evicted`, which only the key's first live owner publishes.
+        A record whose expiry time has passed is reported as expired. Any other record is reported as `evicted`, but only if
+        this node is the first live owner of its key.
         """
         vanished = self._shared.vanished
         self._shared.vanished = []

@@ -58,10 +58,12 @@ class _AnnouncedOperation(Step, kw_only=True):
 
 
 class EventRoutes(NodeProtocol):
-    """Chooses the functions through which the node runs writes and steps, its `routes`.
+    """Fills `routes` with the functions through which this node runs changes. A change is a plain write or a *step*, which is
+    a read-modify-write, a MULTI or a script.
 
-    While key events are on, these functions forward each change to the first live owner of its key, so that one node
-    publishes the key's events in order.
+    While keyspace notifications (*events*) are on, these functions forward each change to the first live owner of its key. So
+    a single node publishes the key's events, in order. A *group* is the keys with one hash tag, or all keys of a bucket that
+    is configured as one group.
     """
 
     def __init__(
@@ -100,11 +102,11 @@ class EventRoutes(NodeProtocol):
     # -- at the node of the client
 
     def _is_for_another(self, key: bytes, bucket: Bucket, is_wide: bool = False) -> bool:
-        """Returns whether a change of the key should be forwarded, because another node is its first live owner.
+        """Returns whether a change of the key should be forwarded, because another node is the key's first live owner.
 
-        `is_wide` says that the step may use any key of the group. A change stays here if it would overtake an earlier change
-        that waits at this node. It also stays if the bucket's events are about to be switched off, and no earlier change of
-        the key is being forwarded.
+        Returns False if the forwarded change would overtake an earlier change that waits at this node. Also returns False if
+        the bucket's events are about to be switched off, unless an earlier change of the key is still being forwarded. With
+        `is_wide`, the change may use any key of the key's group, so a forwarded change of any of those keys counts.
         """
         if bucket in self._audience.ending:
             is_busy = self._order.is_group_busy if is_wide else self._order.is_busy
@@ -141,11 +143,11 @@ class EventRoutes(NodeProtocol):
             self._forwarding.send(forwarded, slot, sink, index)
 
     def _is_unheard(self, key: bytes, write: Write, bucket: Bucket) -> bool:
-        """Returns whether this node may coordinate a write itself, because it is an owner, and no subscriber would get the
-        write's events.
+        """Returns whether this node may coordinate a write without forwarding it. That is so if this node owns the key, and
+        no subscriber would get the write's events.
 
-        Returns False if the write may also cause an `expired` event: the record has expired, or is not in memory. It also
-        returns False in a bucket whose keys all form one group.
+        Returns False if the key's record has expired or is not in memory, because the write may then cause an `expired`
+        event, too. Also returns False in a bucket whose keys all form one group.
         """
         slot = bucket.slot_of(key)
         if bucket.grouped or self._peers.me not in self._topology.serving[slot]:
@@ -171,21 +173,22 @@ class EventRoutes(NodeProtocol):
             self._run_here(key, step, level, sink, index, bucket)
 
     def _follows_forwarded(self, key: bytes, bucket: Bucket, again: Callable[[], None]) -> bool:
-        """Holds an operation back if the key's first owner is down, and operations that this node has forwarded for the key
-        are still under way, so that it does not overtake them.
+        """Delays a change that could overtake operations which this node has forwarded for the same key. Returns whether the
+        change was delayed. If so, `again` is called later to retry it.
 
-        Returns whether it has done so, in which case `again` is called later. In a bucket whose keys all form one group, the
-        connection holds its later commands back instead (R19).
+        A change is delayed only if the key's first owner is down, and forwarded operations are still under way. Nothing is
+        delayed in a bucket whose keys all form one group, because there the client's connection delays its own later commands
+        (R19).
         """
         owners = self._topology.local[bucket.slot_of(key)]
         has_taken_over = bool(owners) and not self._peers.is_up(owners[0])
         return has_taken_over and not bucket.grouped and self._order.holds_back(key, bucket, again)
 
     def _earlier_load_in_group(self, key: bytes, bucket: Bucket) -> bytes:
-        """Returns the row key of a record in the key's group that has been loading since before events were switched on, or
-        b"" if there is none.
+        """Returns the row key of a record in the key's group that is still being loaded from disk, or b"" if there is none.
 
-        An earlier change may be waiting for that record, and must not be overtaken (B1).
+        Only loads from before events were switched on count. An earlier change may be waiting for such a load, and must not
+        be overtaken (B1).
         """
         if not self._loader.has_pending(last := self._audience.last_load):
             return b""
@@ -247,10 +250,11 @@ class EventRoutes(NodeProtocol):
 
 
 def _announced(key: bytes, step: Step, announcement: Announcement) -> Step:
-    """Returns a step that does the same as `step`, and also records its key events in `announcement`.
+    """Returns a version of `step` that also records its keyspace notifications in `announcement`.
 
-    A step that runs Redis commands records them by itself, and only gets the announcement (server/commands/key_events.py). An
-    operation without events is returned unchanged.
+    A step is a read-modify-write, a MULTI or a script. A step that runs Redis commands can record its notifications itself,
+    so it is only given the announcement (server/commands/key_events.py). A step that causes no notifications is returned
+    unchanged.
     """
     if step.name == COMMANDS:
         return structs.replace(step, announcement=announcement)

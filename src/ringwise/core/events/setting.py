@@ -13,7 +13,7 @@ def letters_in(setting: str) -> frozenset[str]:
 
 
 def normalized(text: str) -> str | None:
-    """Returns a value of `notify-keyspace-events` in the form in which Redis shows it, or None if it has an unknown letter."""
+    """Returns a value of `notify-keyspace-events` as CONFIG GET shows it in Redis, or None if `text` has an unknown letter."""
     letters = letters_in(text)
     setting = "".join([each for each in _IN_ALL + _OTHERS if each in letters])
     return setting.replace(_IN_ALL, _ALL) if len(setting) == len(letters) else None

@@ -7,7 +7,7 @@ probes are multiplied by score + 1.
 
 
 class Awareness:
-    """Lifeguard's score of this node's own health, from 0 (healthy) to `score_max`."""
+    """Keeps a score of this node's own health, from 0 (healthy) to `score_max`, as in the Lifeguard extension of SWIM."""
 
     def __init__(self, score_max: int) -> None:
         self.score = 0

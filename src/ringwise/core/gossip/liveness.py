@@ -80,12 +80,15 @@ class Liveness:
 
     @property
     def moves(self) -> int:
-        """Returns how often the address of a member has changed, so that the runtime knows when to call `addresses` again."""
+        """Returns how often the addresses of members have changed. A caller of `addresses` has to call it again when this
+        count rises.
+        """
         return self._membership.moves
 
     def addresses(self) -> dict[NodeId, tuple[str, int]]:
-        """Returns the host and peer port of each other member: as the member has announced them, or else from the topology
-        document.
+        """Returns the host and peer port of each other member.
+
+        The address that a member has announced by gossip is preferred to its address in the topology document.
         """
         addresses: dict[NodeId, tuple[str, int]] = {}
         for member in self._topology.members.values():
@@ -95,7 +98,9 @@ class Liveness:
         return addresses
 
     def counters(self) -> dict[str, int]:
-        """Returns the node's current health score, and the counters of gossip since the node started, by name."""
+        """Returns the gossip statistics by name. `health` is the current score of this node's own health, where 0 is healthy.
+        The other entries count events since the node started.
+        """
         membership = self._membership
         return {
             "health": membership.health,
@@ -118,7 +123,9 @@ class Liveness:
         self._peers.set_dead(self._peers.dead.intersection(members))
 
     def _drain(self) -> None:
-        """Applies the protocol's changes of members' states, passes its packets on for sending, and sets the timer."""
+        """Takes the output of the SWIM protocol: applies the changes of members' states, and passes the outgoing packets on
+        for sending. Then sets the timer for the protocol's next work.
+        """
         membership = self._membership
         if membership.changes:
             changes = membership.changes

@@ -71,9 +71,12 @@ class Change(NamedTuple):
 
 
 class Membership:
-    """One node's side of the SWIM protocol, which finds out which members are up.
+    """Runs one node's side of the SWIM protocol, which finds out which members are up.
 
-    It adds packets to `outbox` and changes of members' states to `changes`, and gets the time as an argument.
+    The class does no I/O and reads no clock. It adds outgoing packets to `outbox`, and changes of members' states to
+    `changes`. An *update* says that a member is alive, suspect, dead or has left. Each update carries the member's
+    *incarnation*, a version number that only the member itself raises, to refute older updates. This node's *health score*
+    rises when the node itself seems slow, and a higher score lengthens its timeouts.
     """
 
     def __init__(
@@ -109,8 +112,8 @@ class Membership:
         self._probe_ms = self._gossip_ms = self._sync_ms = self._dead_ms = math.inf  # until there are other members
 
     def set_members(self, members: Mapping[NodeId, Address], now_ms: float) -> None:
-        """Sets the members to those of the topology document, and starts probing once there is a peer. Other nodes' packets
-        are ignored.
+        """Replaces the list of members by `members`, and starts probing once there is another member. Packets from nodes
+        outside this list are ignored.
         """
         for node in self._roster.set_members(members):
             self._suspects.pop(node, None)
@@ -126,8 +129,8 @@ class Membership:
             self._broadcast(self._self, now_ms)
 
     def handle_timer(self, now_ms: float) -> None:
-        """Does the periodic work that is due: probes, timeouts of suspicions, gossip, a ping to a dead member, and a full
-        sync.
+        """Does the periodic work that is due. That may be probing, timing out suspicions, gossiping, pinging a dead member,
+        or exchanging all known states with a random member.
         """
         self._catch_up(now_ms)
         self._continue_probes(now_ms)
@@ -149,7 +152,9 @@ class Membership:
             self._sync(now_ms)
 
     def receive(self, payload: bytes, now_ms: float) -> None:
-        """Merges the updates in a packet, and answers the packet. Invalid bytes and packets from strangers are only counted."""
+        """Merges the updates in a packet, and answers the packet. A malformed packet, or one from a node that is not accepted
+        as a member, is counted and ignored.
+        """
         self._catch_up(now_ms)
         try:
             packet = decode(payload)
@@ -196,9 +201,9 @@ class Membership:
             self._probe(peer, now_ms)
 
     def link_made(self, node: NodeId, now_ms: float) -> None:
-        """Pings a member over a new TCP link, if it counts as dead or departed, or nothing was heard of it yet.
+        """Pings a member over a new TCP link, so that the two nodes exchange their states and addresses.
 
-        The two nodes thereby exchange their states and addresses.
+        Does so only if the member counts as dead, has left, or has not been heard from yet.
         """
         peer = self._roster.peers.get(node)
         if peer is not None and (peer.departed or not peer.incarnation) and self._self.state == State.ALIVE:
@@ -228,7 +233,7 @@ class Membership:
 
     @property
     def health(self) -> int:
-        """Returns Lifeguard's score of this node's own health. 0 is healthy, and higher scores stretch its timeouts."""
+        """Returns this node's health score, which is 0 for a healthy node."""
         return self._awareness.score
 
     @property
@@ -289,9 +294,11 @@ class Membership:
     def _continue_probes(self, now_ms: float) -> None:
         """Escalates each probe that has got no answer in time.
 
-        If the direct ping has timed out, it asks other members (helpers) to ping the target, and pings the target over TCP.
-        If those time out too, it suspects the target. As a helper of other members, it also sends a Nack for each ping whose
-        target has not answered in time.
+        When the direct ping times out, this node asks other members to ping the probed member, and also pings that member
+        over TCP. When those pings time out too, the probed member becomes suspect.
+
+        This node also pings members on behalf of others. If such a ping has timed out, the member that asked for it gets a
+        Nack.
         """
         if now_ms < self._probes.due_ms:
             return
@@ -455,10 +462,12 @@ class Membership:
         self._post(peer, Sync(self._self, updates, answer), reliable=True)
 
     def _correct(self, sender: Peer, announced: Update, refuted: bool, now_ms: float) -> None:
-        """Sends the sender of a packet the queued updates at once, if that member has a wrong view of this node or of itself.
+        """Sends the queued updates at once to the sender of a packet, if the sender has a wrong view of this node or of
+        itself.
 
-        The first is so if this node has just `refuted` its accusation. The second is so if it announces itself as alive, but
-        counts as suspect or dead here, or uses an old incarnation; that is corrected at most every CORRECTION_MS.
+        `refuted` means that this node has just refuted a wrong update about itself from the packet. `announced` is the
+        sender's update about itself. That update is wrong if it says "alive" while this node counts the sender as not alive,
+        or knows a newer incarnation. Such a sender is corrected at most once in CORRECTION_MS.
         """
         unaware = announced.state == State.ALIVE and (sender.outdated_address or sender.state != State.ALIVE)
         if refuted or (unaware and now_ms - sender.corrected_ms >= CORRECTION_MS):
@@ -466,10 +475,10 @@ class Membership:
             self._post_updates(sender)
 
     def _updates_for(self, peer: Peer) -> list[Update]:
-        """Returns as many queued updates as fit into the next packet to a member, and counts them as sent.
+        """Returns as many queued updates as fit into the next packet to `peer`, and counts them as sent.
 
-        If the member does not count as alive, or uses an old incarnation, the update about itself comes first, so that it can
-        refute that.
+        If `peer` does not count as alive, or uses an old incarnation, the list begins with this node's view of `peer`. So
+        `peer` learns of that view and can refute it.
         """
         room = DATAGRAM_BYTES_MAX - HEADER_BYTES - size(self._self)
         first = [peer.as_update(self.me)] if peer.state != State.ALIVE or peer.outdated_address else []

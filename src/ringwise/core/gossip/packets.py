@@ -44,7 +44,11 @@ class Address(msgspec.Struct, array_like=True, frozen=True, order=True):
 
 
 class State(enum.IntEnum):
-    """The state of a member. Within an incarnation, the greater state wins. A newer incarnation wins over all states."""
+    """Lists the states that gossip can report about a member.
+
+    Each report carries the member's *incarnation*, a version number that only the member itself raises. Of two reports, the
+    one with the higher incarnation wins. With equal incarnations, the greater state wins.
+    """
 
     ALIVE = 0
     SUSPECT = 1
@@ -76,19 +80,25 @@ class Ping(_ProbePacket, frozen=True, tag=1):
 
 
 class Ack(_ProbePacket, frozen=True, tag=2):
-    """The target has answered, to the sender or to a helper."""
+    """Says that the pinged member `target` has answered. Either that member sends it, or a member that has pinged `target` on
+    the receiver's behalf.
+    """
 
 
 class PingRequest(_ProbePacket, frozen=True, tag=3):
-    """Asks a helper to ping the target."""
+    """Asks the receiver to ping the member `target` on the sender's behalf."""
 
 
 class Nack(_ProbePacket, frozen=True, tag=4):
-    """The helper lives, but has no answer from the target yet. So the network of the asking node works (Lifeguard)."""
+    """Answers a PingRequest when the member `target` has not answered the ping yet. The receiver thereby learns that its own
+    network works.
+    """
 
 
 class Updates(_Packet, frozen=True, tag=5):
-    """Updates that no probe carries."""
+    """Carries gossip about the states of members in a packet of its own, when there is no ping or answer to attach the gossip
+    to.
+    """
 
 
 class Sync(_Packet, frozen=True, tag=6):
@@ -108,7 +118,7 @@ class Outgoing(NamedTuple):
 
 
 class BadPacket(Exception):
-    """The bytes are no packet of this version."""
+    """Is raised for bytes that are not a valid gossip packet of this protocol version."""
 
 
 def encode(packet: Packet) -> bytes:
@@ -129,8 +139,10 @@ def decode(payload: bytes) -> Packet:
 
 
 def is_valid(update: Update) -> bool:
-    """Returns whether an update is well formed: it has an address exactly if its incarnation is above 0, and the host is
-    ASCII.
+    """Returns whether a gossip update about a member is well formed.
+
+    An update whose `incarnation` is 0 describes a member that nobody has heard from, and must have no address. Any other
+    update must have an address with an ASCII host.
     """
     if update.address is None:
         return update.incarnation == 0

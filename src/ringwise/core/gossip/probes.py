@@ -69,8 +69,10 @@ class Probes:
         return probe if probe is not None and probe.number == number else None
 
     def relay(self, requester: NodeId, number: int, target: NodeId, now_ms: float) -> Relay | None:
-        """Registers and returns a relay for the probe `number` of the requester, or returns None if there are already
-        RELAYS_MAX.
+        """Registers and returns a relay: a ping of `target` on behalf of `requester`. `number` identifies the requester's
+        probe.
+
+        Returns None if RELAYS_MAX relays are already unfinished.
         """
         if len(self._relays) >= RELAYS_MAX:
             return None
@@ -93,7 +95,11 @@ class Probes:
         return relay
 
     def overdue(self, now_ms: float) -> list[Probe]:
-        """Returns the probes whose deadline has passed, and moves the deadline of each to the end of the whole probe."""
+        """Returns the probes whose current deadline has passed.
+
+        A probe has two deadlines: first one for the direct ping, and then a final one. Each returned probe moves on to its
+        final deadline.
+        """
         overdue = [probe for probe in self._probes.values() if probe.due_ms <= now_ms]
         for probe in overdue:
             probe.due_ms = probe.ends_ms
@@ -101,7 +107,10 @@ class Probes:
         return overdue
 
     def overdue_relays(self, now_ms: float) -> list[Relay]:
-        """Returns the relays whose requester should now get a Nack, each only once. Drops the relays whose time is over."""
+        """Returns the relays whose ping has just timed out, so that the caller can tell the members that asked for them.
+
+        Each relay is returned only once. It is then kept for a while in case a late answer comes, and a later call drops it.
+        """
         overdue = [relay for relay in self._relays.values() if relay.due_ms <= now_ms]
         to_nack = [relay for relay in overdue if not relay.nacked]
         for relay in overdue:

@@ -32,11 +32,15 @@ PROBES_MISSED_MAX = 4  # counted and not timed, so that a pause of this node is 
 
 
 class Readiness:
-    """Decides whether clients should use this node, by comparing how well it serves with the reports of its peers.
+    """Decides whether this node is *ready*, which means that clients should use it. For that, it compares how well this node
+    serves with what its peers report about themselves.
 
-    A node serves better if it has fewer *severe conditions*, the faults for which it refuses requests, or else if it reaches
-    a majority of the owners for more slots. `stage` is how far its start has come: STARTING, LINKED with the members, or
-    SETTLED.
+    Of two nodes, the one with fewer *severe conditions* serves better. Those are faults that make a node refuse requests. In
+    a tie, the node that reaches a majority of the owners for more slots serves better.
+
+    `stage` is how far this node's start has come. The node begins as STARTING. It is LINKED once it has links with all
+    reachable members. It is SETTLED once it has also served every slot, with all processes of its machine up and holding
+    their data.
     """
 
     def __init__(
@@ -91,10 +95,10 @@ class Readiness:
         return None
 
     def why_no_quorum(self) -> str | None:
-        """Returns why this node is not ready, has a severe condition, or cannot reach a majority for every slot. Otherwise
-        returns None.
+        """Returns a text that says why this node cannot serve every slot, or None if it can.
 
-        Unlike with `why_not`, all nodes may have such a reason at once.
+        The node may be not ready, have a severe condition, or reach no majority for some slot. `why_not` accepts a node whose
+        peers serve no better. This check does not, so all nodes may fail it at once.
         """
         return self.why_not() or self._shortfall()
 
@@ -109,20 +113,21 @@ class Readiness:
         return ReadyProbe(is_ready, Standing(len(self._faults), self._slots, self.stage, self.up))
 
     def note_report(self, peer: NodeId, is_ready: bool, standing: Standing) -> None:
-        """Stores a peer's report of whether it is ready and how well it serves, and resets its count of missed probes.
+        """Stores a peer's report of whether the peer is ready and how well it serves. Resets the count of probes that the
+        peer has left unanswered.
 
-        The report lists the nodes that the peer reaches. Only those that are not in this node's own list `up` are stored.
-        Otherwise the work for each report would grow with the square of the number of members.
+        The report lists the nodes that the peer reaches. Of these, only the nodes that this node does not reach are stored.
+        With whole lists, going through all reports would take time quadratic in the number of members.
         """
         further = sorted(set(standing.reaches).difference(self.up))
         self.missed[peer] = 0
         self.reports[peer] = is_ready, structs.replace(standing, reaches=further)
 
     def update(self) -> None:
-        """Works out again which members this node reaches and which severe conditions it has, and advances `stage` if
-        possible.
+        """Works out again which members this node reaches and which severe conditions it has. Advances `stage` if possible.
 
-        If the members, the epoch or the number of such conditions has changed, the peers' reports are discarded.
+        Discards the peers' reports if the reached members, the topology's epoch or the number of severe conditions has
+        changed.
         """
         topology = self._topology
         self._faults = [each.text for each in self._conditions.all() if each.severe]
@@ -142,10 +147,10 @@ class Readiness:
             self.stage = SETTLED
 
     def absence(self) -> str | None:
-        """Returns a reason if this node is no member, or the cluster still waits for expected members. Otherwise returns
-        None.
+        """Returns a text that says why this node is not part of a working cluster yet, or None if it is.
 
-        Only a new topology can change that, and no report of a peer.
+        Either this node is not a member, or the cluster still waits for expected members to join. Only a new topology can
+        remove such a reason. The peers' reports do not affect it.
         """
         topology = self._topology
         expected = self._config.members_expected
@@ -164,11 +169,12 @@ class Readiness:
         return f"this node reaches no majority of the owners of {SLOTS - self._slots} of {SLOTS} slots"
 
     def _is_cut_off(self) -> bool:
-        """Returns whether this node reaches no other member of its data centre, although enough of them run to serve without
-        it.
+        """Returns whether this node reaches no other member of its data centre, although enough of those members run to serve
+        clients.
 
-        That normally takes two other running members, since a single other node is no better off. Returns False if this node
-        still reaches a majority of the owners for every slot.
+        Normally two other members must run, because a single one would be just as isolated as this node. One is enough if
+        this node is STARTING and reaches nobody. Returns False if this node still reaches a majority of the owners for every
+        slot.
         """
         topology = self._topology
         others = topology.members.keys() - topology.distant - {self._me}
@@ -190,9 +196,11 @@ class Readiness:
         return f"{self._topology.name_of(down[0])} on the same machine is not up yet" if down else None
 
     def _missing_data(self) -> str | None:
-        """Returns a text that names a process of this machine which is still being filled in place of a lost member, or None.
+        """Returns a text that names a process on this machine which replaces a lost member and is still copying that member's
+        data. Returns None if there is no such process.
 
-        A new member is not waited for, because its slots have all their copies on their earlier owners meanwhile.
+        A process that joins as an additional member does not count, because the earlier owners of its slots keep all copies
+        meanwhile.
         """
         filling = sorted(self._own_processes() & self._topology.bootstrapping)
         return f"{self._topology.name_of(filling[0])} is still copying its data from other owners" if filling else None

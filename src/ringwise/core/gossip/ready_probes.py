@@ -21,7 +21,9 @@ PEERS_PER_INTERVAL = 8  # with more, the interval grows
 
 
 class Connections(Protocol):
-    """What only the runtime knows (runtime/peers.py)."""
+    """Tells which members are known not to be running. Only the network code outside the core can know that
+    (runtime/peers.py).
+    """
 
     def stopped(self) -> set[NodeId]: ...
 

@@ -37,10 +37,11 @@ class Peer(msgspec.Struct):
 
     @property
     def packet_address(self) -> Address:
-        """Returns the address to which packets for this member go, which is normally the address that it has announced.
+        """Returns the address to which packets for this member go, which is normally the address that the member has
+        announced.
 
-        A member whose packets have an outdated incarnation number cannot announce a new address until it has learnt the newer
-        number. Until then, the address in its last packet is used.
+        Announcements carry a version number, the *incarnation*. A member that restarts with its clock set back may use an
+        outdated incarnation, so its announcements are ignored. Until it catches up, the address in its last packet is used.
         """
         return self.outdated_address or self.address
 
@@ -113,9 +114,10 @@ class Roster:
         self.departed = [peer for peer in self.peers.values() if peer.departed]
 
     def next_target(self) -> Peer | None:
-        """Returns the next member to probe, or None if all are dead or have left.
+        """Returns the next member to probe, skipping those that are dead or have left. Returns None if it has skipped n
+        entries in a row, where n is the number of peers.
 
-        Each member comes within 2n - 1 probes, because the order is shuffled only after a whole round.
+        The order is shuffled only after a whole round. So each live member is probed at least once in 2n - 1 probes.
         """
         for _ in range(len(self._order)):
             if self._next >= len(self._order):

@@ -18,7 +18,11 @@ from ringwise.core.cluster.document import NodeId
 
 
 class Suspicion:
-    """One suspicion of one member, in one incarnation."""
+    """Times one SWIM suspicion that a member, the *suspect*, has failed.
+
+    Other members *confirm* the suspicion by accusing the suspect too. When the suspicion times out, the suspect gets a *last
+    ping* before it is declared dead.
+    """
 
     def __init__(self, accuser: NodeId, needed: int, shortest_ms: float, longest_ms: float, now_ms: float) -> None:
         self.accusers = {accuser}
@@ -30,9 +34,10 @@ class Suspicion:
 
     @property
     def due_ms(self) -> float:
-        """Returns the time at which the suspect is due for its last ping, or, once that is sent, the deadline for its answer.
+        """Returns the time at which the last ping is due. After that ping was sent, returns the deadline for the suspect's
+        answer.
 
-        Each confirmation by another member brings the last ping forward.
+        Each confirmation makes the last ping due earlier.
         """
         if self.last_ping_ends_ms is not None:
             return self.last_ping_ends_ms
@@ -42,9 +47,10 @@ class Suspicion:
         return self._since_ms + self._longest_ms - (self._longest_ms - self._shortest_ms) * share
 
     def confirm(self, accuser: NodeId) -> bool:
-        """Counts another member's accusation as a confirmation, and returns whether it counted and so should be gossiped on.
+        """Counts an accusation by `accuser` as a confirmation, and returns whether it was counted. The caller should gossip a
+        counted accusation on.
 
-        It does not count if the accuser is empty or already known, or if there are enough confirmations.
+        An accusation is not counted if `accuser` is b"" or has accused before, or if there are already enough confirmations.
         """
         if not accuser or accuser in self.accusers or len(self.accusers) > self._needed:
             return False

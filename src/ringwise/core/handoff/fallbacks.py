@@ -31,9 +31,11 @@ FULL_MS = 1_000.0  # for so long, a node without room for hints is not asked aga
 
 
 class Fallbacks(NodeProtocol):
-    """Chooses the nodes that take the place of owners that are down, and counts how often they were needed.
+    """Chooses the *fallback nodes* of a sloppy quorum, which take the place of owners that are down. Counts how often they
+    were needed.
 
-    Readers and writers get the same fallback nodes.
+    Readers and writers get the same fallback nodes. In all methods, `replicas` describes the owners of a slot. A *vote* is an
+    answer that counts towards R or W. All nodes of one *failure domain*, which is usually a machine, share one vote.
     """
 
     def __init__(self, shared: SharedState, hints: HintedHandoff, silent_peers: SilentPeers) -> None:
@@ -67,10 +69,11 @@ class Fallbacks(NodeProtocol):
     def order(self, replicas: Replicas) -> list[NodeId]:
         """Returns the members that may be fallback nodes for these replicas, in order of preference.
 
-        That is their order on the ring, clockwise from one fixed slot for this set of owners. So all slots of the set have
-        the same fallback nodes, and their writes can travel together. At a local level, only members in the data centre of
-        these owners count (R10). Members on the machine of an owner come first, because they can stand in only for that
-        owner, and the others for any.
+        Members on the machine of an owner come first. Such a member can replace only that owner, so using it first keeps the
+        other members free to replace any owner. Apart from that, the order is clockwise on the ring, from one fixed slot for
+        this set of owners. So all slots with these owners have the same fallback nodes, and their writes can be batched.
+
+        If `replicas` is limited to one data centre, only members of that data centre are returned (R10).
         """
         topology = self._topology
         self._follow_epoch()
@@ -116,9 +119,10 @@ class Fallbacks(NodeProtocol):
         return len(set(map(self.failure_domain(replicas), nodes)))
 
     def for_owner(self, replicas: Replicas, owner: NodeId, places: Mapping[NodeId, NodeId]) -> Iterator[NodeId]:
-        """Yields the other nodes that can take a write in the place of `owner`, the best first.
+        """Yields the nodes, other than this one, that can take a write in the place of `owner`, the best first.
 
-        `places` maps the fallback nodes that the write has already to the owners whose places they take.
+        `places` has the fallback nodes that were already chosen for this write. It maps each of them to the owner that it
+        replaces.
         """
         if not (order := self.order(replicas)):
             return
@@ -131,10 +135,11 @@ class Fallbacks(NodeProtocol):
                 yield node
 
     def own_place(self, replicas: Replicas, owners: Iterable[NodeId]) -> NodeId | None:
-        """Returns the owner whose place this node takes when it coordinates a write as a fallback node; None if `owners` is
-        empty.
+        """Returns the one of `owners` that this node replaces when it coordinates a write as a fallback node. Returns None if
+        `owners` is empty.
 
-        It prefers an owner on this machine, and then one whose own machine has no available fallback node.
+        An owner on this node's machine is the first choice. An owner whose machine has no available fallback node is the
+        second.
         """
         domain = self.failure_domain(replicas)
         own = domain(self._peers.me)
@@ -149,9 +154,11 @@ class Fallbacks(NodeProtocol):
         return self._peers.is_up(node) and (reading or self._full.get(node, 0.0) <= self._now.now_ms)
 
     def stands_in(self, link: Link, read: FallbackRead) -> bool:
-        """Returns whether this node may answer a read in the place of the owners that the reader cannot reach.
+        """Returns whether this node may answer a read as a fallback node, in the place of the owners that the reader cannot
+        reach.
 
-        It may only if it cannot reach them, either. Otherwise it sends a refusal, and probes the owners that seem to be up.
+        This node may answer only if it cannot reach those owners, either. Otherwise it sends the reader a refusal, and probes
+        the owners that seem to be up.
         """
         if reached := self._peers.up(read.absent):
             refused = [(position, OWNER_IS_UP) for position in range(len(read.slots))]
@@ -161,7 +168,9 @@ class Fallbacks(NodeProtocol):
         return not reached
 
     def counted(self, row_key: bytes, *, reading: bool) -> None:
-        """Notes that a fallback node has counted towards the level of a read or write of this key, and tells the watchers."""
+        """Counts a read or write of this key that has reached its quorum with the help of a fallback node. Calls each
+        function in `watchers` with the row key.
+        """
         self.reads += reading
         self.writes += not reading
         for watcher in self.watchers:

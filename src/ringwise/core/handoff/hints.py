@@ -80,7 +80,9 @@ LOAD_TRIES_MAX = 20  # for a range of the index that cannot be read
 
 @dataclass(eq=False, slots=True)
 class OwnerHints:
-    """The hints for one owner."""
+    """Holds the hints that this node keeps for one owner, and the progress of their delivery. Each hint names a key of which
+    that owner has missed a write.
+    """
 
     target: NodeId  # as the hints on the disk name it; another node may have taken its place since (T4)
     # By row key: the number of the last write that was missed.
@@ -96,7 +98,7 @@ class OwnerHints:
 
 @dataclass(eq=False, slots=True)
 class Handover(Request):
-    """A request that brings an owner one frame of the writes that it has missed."""
+    """Tracks one message of hinted handoff, which brings an owner the current records of keys whose writes it has missed."""
 
     handoff: HintedHandoff
     hints: OwnerHints
@@ -120,10 +122,14 @@ class Handover(Request):
 
 
 class HintedHandoff(NodeProtocol):
-    """Keeps a hint for each write that an owner has missed, and sends the owner the key's present state when it is back.
+    """Keeps a hint for each write that an owner has missed. When the owner is back, sends it the current record of each
+    hinted key. Each such message is a *handover*.
 
-    A hint names only the owner and the key. It is stored as a row, and listed in an index in memory. A node that does not own
-    the key also keeps a *fallback copy* of its record, until all its hints for the key are delivered.
+    A hint names only the owner and the key. It is stored as a row on disk, and listed in an *index* in memory. A node that
+    does not own the key also keeps a *fallback copy* of the key's record, until all its hints for the key are delivered.
+
+    A *late write* is a write that was acknowledged without Paxos, although its key had become linearizable. It cannot be
+    merged, so it is stored beside the hints until the key's owners have agreed on it.
     """
 
     def __init__(self, shared: SharedState) -> None:
@@ -163,10 +169,9 @@ class HintedHandoff(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether this node has nothing left to hand over: no hints, no copies as a fallback node, and no late
-        writes.
+        """Returns whether this node has nothing left to hand over: no hints, no fallback copies, and no late writes.
 
-        Tombstone collection needs that (V8).
+        Any of these could bring a deleted key back, so tombstones are collected only when there are none (V8).
         """
         return self.ready and not (self.waiting or self.unneeded or self._late.keys)
 
@@ -177,7 +182,9 @@ class HintedHandoff(NodeProtocol):
     # -- keeping
 
     def room(self, count: int = 1) -> bool:
-        """Returns whether `count` more hints can be kept: they are within the limit, and the store takes writes."""
+        """Returns whether `count` more hints can be kept. They must fit within the configured `hints_max`, and the store must
+        accept writes.
+        """
         store = self._store
         taken = self.waiting + self._extra_room
         return taken + count <= self._config.hints_max and not (store.failed or store.overloaded)
@@ -189,10 +196,13 @@ class HintedHandoff(NodeProtocol):
         return self.room(sum(row_key not in present for row_key in row_keys))
 
     def keep(self, owner: NodeId, row_keys: Iterable[bytes], counted: bool = False) -> None:
-        """Keeps a hint for each of these keys, because the owner has missed a write of it.
+        """Keeps a hint for each of these keys, because `owner` has missed a write of each.
 
-        If there is no room, a new hint is dropped, unless `counted` is set. A caller sets it if the hint must not be lost, as
-        when this node's fallback copy has counted towards W; the fallback node has then called `room_for` before.
+        If there is no room, a new hint is dropped. For a key of a `memory` bucket, one hint for the key's whole slot is kept
+        instead.
+
+        With `counted`, the hints are kept even without room. A caller sets it if the hints must not be lost, as when this
+        node's fallback copy has counted towards W. A fallback node checks `room_for` before it accepts such a write.
         """
         target = self._topology.current_member(owner)
         if target is None:
@@ -226,7 +236,7 @@ class HintedHandoff(NodeProtocol):
         return [present(target) or target for target, hints in self._owners.items() if row_key in hints.sequences]
 
     def row_keys(self) -> list[bytes]:
-        """Returns the row keys that have hints, or whose copies are about to be deleted."""
+        """Returns the row keys that have hints, and those whose fallback copies are about to be deleted."""
         return [*self.unneeded, *(row_key for hints in self._owners.values() for row_key in hints.sequences)]
 
     def waiting_for(self) -> dict[NodeId, int]:
@@ -239,9 +249,10 @@ class HintedHandoff(NodeProtocol):
         return waiting
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """Forgets the hints of buckets that the new topology has flushed (T5).
+        """Removes from the index the hints for buckets that this change of the topology has dropped or emptied, as FLUSHDB
+        does (T5).
 
-        There may be a million, so their rows are deleted later, little by little.
+        There may be a million such hints, so their stored rows are deleted later, little by little.
         """
         ended = change.ended
         if not ended:
@@ -263,7 +274,7 @@ class HintedHandoff(NodeProtocol):
                 hints.queue = deque(row_key for row_key in hints.queue if row_key in hints.sequences)
 
     def _delete_void(self) -> None:
-        """Deletes the next FRAME_KEYS rows of the hints of flushed buckets."""
+        """Deletes up to FRAME_KEYS stored hints that are obsolete because their bucket was dropped or emptied, as by FLUSHDB."""
         target, row_keys = self._void[-1]
         for row_key in row_keys[-FRAME_KEYS:]:
             self._log(target, row_key, _MARK_DIGEST, b"")
@@ -280,9 +291,10 @@ class HintedHandoff(NodeProtocol):
         self._extra_room += extra_room_of(row_key)
 
     def _delete(self, hints: OwnerHints, row_key: bytes) -> None:
-        """Removes a hint from the index, and deletes its stored row.
+        """Removes a hint from the index, and deletes the hint's stored row.
 
-        If this node has only a fallback copy of the key, the row stays until `drop_copies` deletes both.
+        If this node holds the key only as a fallback copy, the row stays until `drop_copies` deletes it together with that
+        copy.
         """
         del hints.sequences[row_key]
         if not hints.sequences:
@@ -295,7 +307,9 @@ class HintedHandoff(NodeProtocol):
             self.note_unneeded(row_key, hints.target)
 
     def note_unneeded(self, row_key: bytes, *targets: NodeId) -> None:
-        """Schedules the deletion of this node's fallback copy of a key, together with the rows of its hints for `targets`."""
+        """Schedules the deletion of this node's fallback copy of a key. The key's stored hints for the owners in `targets`
+        are deleted with the copy.
+        """
         self.unneeded.setdefault(row_key, set()).update(targets)
         self._turn.asked |= turn_end.UNNEEDED_COPIES
 
@@ -316,9 +330,10 @@ class HintedHandoff(NodeProtocol):
     def drop_copies(self) -> None:
         """Deletes the fallback copies whose hints are all delivered, together with the stored rows of those hints.
 
-        The caller makes sure that no unsent batch has written such a copy again. Nothing is deleted until the index has all
-        stored hints, nor while the log has failed or a backup needs the records. The rows of the hints stay meanwhile,
-        because only by them would the node find the copy again after a restart.
+        The caller must first send all batches of writes that this node coordinates, because such a batch may have written one
+        of the copies again. Nothing is deleted while the index is still being loaded, the commit log has failed, or a backup
+        needs the records. The rows of the hints stay as long as the copies, because after a restart the node finds the copies
+        only through those rows.
         """
         if self.unneeded:
             self._turn.next |= turn_end.UNNEEDED_COPIES
@@ -344,7 +359,9 @@ class HintedHandoff(NodeProtocol):
             self._journal.store(slot, row_key, base, b"", first=True)
 
     def _fetch(self, slot: int, row_key: bytes) -> None:
-        """Loads a copy that is to be deleted from the disk, or notes that it is unreadable."""
+        """Starts to load a fallback copy from the disk, so that the copy can be deleted afterwards. Marks the copy as
+        unreadable if the disk cannot deliver it.
+        """
         if row_key in self._fetching:
             return
         self._fetching.add(row_key)
@@ -371,10 +388,10 @@ class HintedHandoff(NodeProtocol):
     # -- handing over
 
     def _go_on(self) -> float:
-        """Does the next portion of background work, and returns the time at which it has to run again.
+        """Does the next portion of background work, and returns the time at which to call it again.
 
-        It loads more of the index after a start, deletes hints of flushed buckets, and hands over as much as the rate limit
-        allows.
+        The work is to load the index after a start, to delete the hints for emptied buckets, and to send as many handovers as
+        the rate limit allows.
         """
         now_ms = self._now.now_ms
         passed_ms = min(now_ms - self._earned_ms, 100.0)
@@ -392,9 +409,11 @@ class HintedHandoff(NodeProtocol):
         return min([due_ms, *(self._send_some(hints, earned) for hints in list(self._owners.values()))])
 
     def _send_some(self, hints: OwnerHints, earned: float) -> float:
-        """Hands over as many of one owner's hints as the limits allow, and returns the time at which to go on.
+        """Sends handovers to one owner, within the limits on bytes per second and on unacknowledged bytes. Returns the time
+        at which to call it again.
 
-        `earned` is the number of bytes that the rate limit has granted since the last call.
+        `earned` is the number of bytes that the rate limit has granted since the last call. If the owner has left the cluster
+        without a successor, its hints are redirected to the present owners of their keys.
         """
         owner = self._topology.current_member(hints.target)
         hints.allowance = min(hints.allowance + earned, FRAME_BYTES)
@@ -409,11 +428,11 @@ class HintedHandoff(NodeProtocol):
         return hints.not_before_ms if hints.sequences and self._peers.is_up(owner) else inf
 
     def _hand_over(self, hints: OwnerHints, owner: NodeId) -> bool:
-        """Sends an owner one frame with the present states of hinted keys. Returns False if nothing more can be sent just
+        """Sends an owner one handover with the current records of hinted keys. Returns False if nothing more can be sent just
         now.
 
-        All keys of a frame are of one incarnation of one bucket (T5). Keys that are only on disk are loaded for a later
-        frame.
+        All keys of a handover have the same bucket prefix, which changes whenever the bucket is emptied (T5). Records that
+        are only on disk are loaded for a later handover.
         """
         prefix = b""
         others: list[bytes] = []  # keys of other incarnations
@@ -451,9 +470,10 @@ class HintedHandoff(NodeProtocol):
         return self._send(hints, owner, offers, size) if offers else bool(others)
 
     def _send(self, hints: OwnerHints, owner: NodeId, offers: list[Row], size: int) -> bool:
-        """Sends the owner one frame with these states, and counts its `size` against the limits. Returns whether it was sent.
+        """Sends `owner` one handover with the records in `offers`, and returns whether it was sent.
 
-        If not, the keys are queued again, and the handovers to this owner pause.
+        Its `size` in bytes counts against the limits on the rate and on unacknowledged bytes. If sending fails, the keys are
+        queued again, and the handovers to this owner pause.
         """
         row_keys = [row_key for _, row_key, _, _ in offers]
         states = [state for _, _, _, state in offers]
@@ -489,8 +509,8 @@ class HintedHandoff(NodeProtocol):
     def written(self, handover: Handover, link: Link, message: WriteReply) -> None:
         """Handles an owner's reply to some or all keys of a handover.
 
-        It deletes the hints of the acknowledged keys, and sends refused ones again after a pause. A state that is refused
-        because its key has become linearizable is kept as a late write instead (V10).
+        Deletes the hints of the acknowledged keys, and queues the refused keys to be sent again after a pause. If a record
+        was refused because its key has become linearizable, the record is kept as a late write instead (V10).
         """
         sync_topology(self._peers, self._topology, link, {reason for _, reason in message.refused})
         late = [position for position, reason in message.refused if reason == messages.LINEARIZABLE]
@@ -512,8 +532,9 @@ class HintedHandoff(NodeProtocol):
             handover.hints.in_flight -= handover.size
 
     def _acknowledged(self, handover: Handover, position: int) -> None:
-        """Deletes the hint for a key that its owner has acknowledged, unless the owner has missed another write of it
-        meanwhile.
+        """Deletes the hint for the key at the index `position` of a handover, because the owner has acknowledged that key.
+
+        If the owner has missed another write of the key meanwhile, the key is queued again instead.
         """
         hints = handover.hints
         row_key = handover.row_keys[position]
@@ -527,10 +548,12 @@ class HintedHandoff(NodeProtocol):
             hints.queue.append(row_key)  # the owner has missed another write meanwhile
 
     def _pass_on(self, replicas: Replicas, row_key: bytes) -> None:
-        """Keeps hints for the owners that take over a slot, after a hint was delivered to the owner that is leaving it (T4).
+        """Keeps hints for the owners that take over a key's slot, after the key was handed over to an owner that is giving up
+        the slot (T4).
 
-        These are the new owner or, if N becomes smaller, the remaining owners. They may have copied or compared the key
-        before the leaving owner got the write.
+        If the slot moves, its new owner gets a hint. If N becomes smaller and this node holds only a fallback copy, the
+        remaining owners get hints. These nodes may lack the write, because they may have synchronized the key with the
+        leaving owner before the handover.
         """
         if replicas.arriving is not None:
             others: Sequence[NodeId] = (replicas.arriving,)
@@ -559,13 +582,21 @@ class HintedHandoff(NodeProtocol):
     # -- the index after a start
 
     def _list(self, start: int, end: int) -> None:
-        """Begins to list the stored hints in a range of positions, from the memtable and the engine. `_listed` gets them."""
+        """Begins to list the stored hints from the scan position `start` to `end`. A scan position consists of a slot and a
+        hash of the key.
+
+        The store passes the result to `_listed`.
+        """
         self._listing = True  # before the call, because the store may answer at once
         if not self._store.names(BUCKET.prefix, start, end, NAMES_LOADED, partial(self._listed, end)):
             self._listing = False
 
     def _listed(self, end: int, names: list[tuple[int, bytes]] | None, upto: int) -> None:
-        """Adds listed hints to the index, and lists the rest of the range from `upto`. `names` is None if it was unreadable."""
+        """Adds the stored hints in `names` to the index. If the store's listing has stopped at `upto`, short of `end`, lists
+        the rest of that range.
+
+        `names` is None if the store could not read the range.
+        """
         self._listing = False
         if names is None:
             self._skip_unreadable()
@@ -582,10 +613,10 @@ class HintedHandoff(NodeProtocol):
             self._load_step = SLOTS_LOADED
 
     def _skip_unreadable(self) -> None:
-        """Counts a failure to list a range of hints.
+        """Counts a failure to list the stored hints of a range of slots.
 
-        After LOAD_TRIES_MAX failures, the slots of the range are listed one by one. A single slot that fails as often is left
-        out and reported.
+        After LOAD_TRIES_MAX failures, the slots of the range are listed one by one. If a single slot then fails
+        LOAD_TRIES_MAX times, it is skipped, and the node's status reports the fault.
         """
         self._load_tries += not self._store.losses.is_salvaging
         if self._load_tries >= LOAD_TRIES_MAX:
@@ -600,9 +631,10 @@ class HintedHandoff(NodeProtocol):
             self._load_step = 1
 
     def _check(self, slot: int, key: bytes) -> None:
-        """Adds a listed hint to the index, after loading its row to see that it was not deleted.
+        """Loads the row of a hint that a listing of the store has named, and adds the hint to the index unless the row was
+        deleted.
 
-        If too many rows are being loaded, the hint is added unseen: one handover too many does no harm.
+        If too many rows are being loaded, the hint is added without this check, because a needless handover does no harm.
         """
         row = BUCKET.row_key(key)
         if self._store.find(slot, row) is None and self._store.load(slot, row, partial(self._checked, slot, row, key)):
@@ -631,10 +663,10 @@ class HintedHandoff(NodeProtocol):
 
 
 def _size_sent(state: bytes) -> int:
-    """Returns about how many bytes a handover sends for a record.
+    """Returns about how many bytes hinted handoff sends for the record `state`.
 
-    A large collection counts as at most SENT_WHOLE_MAX, because only a placeholder is sent, by which the owner fetches it
-    (V4).
+    A large collection counts as at most SENT_WHOLE_MAX. Above that size, only a placeholder is sent, and the receiver fetches
+    the collection separately (V4).
     """
     size = record.size_of(state)
     return min(size, SENT_WHOLE_MAX) if isinstance(state, IndexedCollection) else size

@@ -45,7 +45,12 @@ def never() -> bool:
 
 
 class Job:
-    """Gives a piece of work the means to wait. `Jobs` makes it (registry.py). Each method that waits may raise Cancelled."""
+    """Lets one piece of background work wait for times, callbacks and the replies of peers. The work runs on a *fiber*, which
+    is a greenlet.
+
+    A *question* is an object that stands for one request to a node, and receives the reply. It is *open* while a reply may
+    still come. `Jobs` creates the jobs (registry.py). Each method that waits may raise Cancelled.
+    """
 
     def __init__(self, peers: Peers, topology: Topology, fibers: Fibers, posted: PostedQuestions, timer: Timer) -> None:
         self.peers = peers
@@ -91,9 +96,9 @@ class Job:
         self.wait_until(never, self._now.now_ms + delay_ms)
 
     def wait(self, request: Callable[[Callable[..., None]], object]) -> Any:
-        """Calls `request` with a callback, waits until that is called, and returns its argument.
+        """Calls `request` with a callback, waits until the callback is called, and returns the callback's argument.
 
-        If the argument is an exception, it is raised. The request must always call the callback.
+        An argument that is an exception is raised instead. `request` must make sure that the callback is called eventually.
         """
         outcomes: list[object] = []
 
@@ -108,10 +113,11 @@ class Job:
         return outcomes[0]
 
     def next_ended(self, questions: dict[NodeId, Question[T]], until_ms: float) -> Question[T] | None:
-        """Removes and returns one of the questions that has its reply, or will get none. Returns None if all are still open.
+        """Removes a question that is no longer open from `questions`, and returns it. Returns None if all are still open.
 
-        If all are open at first, it pauses once, at most until `until_ms`. A caller should test its deadline only after a
-        None. It then takes all replies that have arrived, even if its node was frozen beyond the deadline (B3).
+        If all are open at first, the job pauses once, at most until `until_ms`. A caller should test its own deadline only
+        after it has got None. That way, the caller takes all replies that have arrived, even if this process was frozen
+        beyond the deadline (B3).
         """
         if all(each.is_open for each in questions.values()):
             self.pause(until_ms)
@@ -119,11 +125,11 @@ class Job:
         return None if node is None else questions.pop(node)
 
     def list_rows(self, request: Callable[[Callable[..., None]], bool]) -> tuple[list[tuple[bytes, bytes]] | None, int]:
-        """Runs a listing of the store and waits for it. Returns its rows, None if unreadable, and the position where it
-        ended.
+        """Asks the store to list rows, and waits for the result. Returns the rows, and the cursor at which the listing has
+        stopped. The rows are None if the store could not read them.
 
-        `request` starts the listing with a callback. It is called again as long as it returns False, because the store is too
-        busy.
+        `request` takes a callback and starts the listing. It returns False if the store is too busy, and is then called again
+        after a pause.
         """
         pages: list[tuple[Any, int]] = []
 
@@ -137,9 +143,10 @@ class Job:
         return pages[0]
 
     def for_each(self, work: Callable[[T], None], items: Iterable[T], at_once: int) -> None:
-        """Runs `work` for each item on a fiber of its own, at most `at_once` at a time, and waits until all have ended.
+        """Runs `work` for each item on a fiber of its own, at most `at_once` at a time, and waits until all calls have ended.
 
-        The work has to wait by `fibers.wait`, and always has to finish.
+        `work` must wait through `fibers.wait`, not through the methods of this job. Every call of `work` must eventually
+        return.
         """
         running = 0
 
@@ -161,10 +168,10 @@ class Job:
     def ask(
         self, peer: NodeId, message: Message, kind: type[A], *, background: bool = False, in_parts: bool = False
     ) -> PeerQuestion[A]:
-        """Sends a peer a request, and returns the question that will get its reply of type `kind`. It does not wait.
+        """Sends a peer a request, and returns the question that will get the reply of type `kind`. Does not wait.
 
-        A `background` question has no deadline, and never makes the peer count as late. With `in_parts`, it stays open for
-        further replies.
+        A `background` question has no deadline, so a slow reply never marks the peer as unresponsive. With `in_parts`, the
+        question stays open for further replies after the first.
         """
         return self.ask_each([peer], message, kind, background=background, in_parts=in_parts)[0]
 
@@ -206,7 +213,9 @@ class Job:
         return PostedQuestion(self._asker(), peer, request_id, self._posted)
 
     def expect(self, node: NodeId) -> Question[Any]:
-        """Returns an open question that sends nothing. The caller arranges for its reply to be passed to its `take`."""
+        """Returns an open question without sending any request. The caller must arrange that the reply of `node` is passed to
+        the question's method `take`.
+        """
         return Question(self._asker(), node)
 
     def close_questions(self) -> None:

@@ -23,7 +23,7 @@ A = TypeVar("A", bound=Answer)
 
 
 class Asker(NamedTuple):
-    """What a question needs of its job."""
+    """Gives a `Question`, which is a request to one node, access to the background job that has asked it."""
 
     peers: Peers
     topology: Topology
@@ -32,9 +32,10 @@ class Asker(NamedTuple):
 
 
 class Question(Generic[T]):
-    """A job's request to one node, which keeps the reply until the job looks at it.
+    """Stands for one request of a background job to one node, and keeps the reply until the job looks at it.
 
-    This base class sends nothing: a callback brings the reply, such as the reply of this node to its own question.
+    A question is *open* while a reply may still come. This base class sends nothing, and gets its reply through `take`. It
+    serves, for example, for a request of this node to itself.
     """
 
     def __init__(self, asker: Asker, peer: NodeId) -> None:
@@ -50,7 +51,7 @@ class Question(Generic[T]):
 
     @property
     def is_open(self) -> bool:
-        """Returns whether a reply may still come. If none has come to a question that is not open, the question is lost."""
+        """Returns whether a reply may still come."""
         return self in self._asker.open_questions
 
     def take(self, reply: T) -> None:
@@ -69,7 +70,11 @@ PostedQuestions: TypeAlias = dict[tuple[NodeId, int], Question[Any]]  # by peer 
 
 
 class PostedQuestion(Question[T]):
-    """Waits for a reply that is no `Answer`, and may come over any link. `Jobs.receive` finds it in `posted`."""
+    """Waits for a peer's reply that may come over any link, and that the network layer does not match with its request.
+
+    The question registers itself in the dict `posted`, by peer and request id. `Jobs.receive` looks it up there to deliver
+    the reply.
+    """
 
     def __init__(self, asker: Asker, peer: NodeId, request_id: int, posted: PostedQuestions) -> None:
         super().__init__(asker, peer)
@@ -84,7 +89,11 @@ class PostedQuestion(Question[T]):
 
 
 class PeerQuestion(Question[A], Request):
-    """Waits for the reply of a peer to a frame."""
+    """Sends a peer one encoded request, `frame`, on behalf of a background job, and keeps the reply for that job.
+
+    A `background` question has no deadline. With any other question, a peer that does not answer in time is marked as
+    unresponsive. A closed question takes no further reply.
+    """
 
     def __init__(
         self, asker: Asker, peer: NodeId, request_id: int, frame: bytes, kind: type[A], background: bool, in_parts: bool
@@ -103,7 +112,11 @@ class PeerQuestion(Question[A], Request):
         return super().is_open and self._asker.peers.links.get(self.peer) is self._link
 
     def send(self) -> None:
-        """Sends the frame, or sends it again and forgets the replies so far. The question is lost if the frame cannot be sent."""
+        """Sends the request, and discards any replies to an earlier sending.
+
+        If the request cannot be sent, the question is closed. It stays open, though, if it is a `background` question that
+        was sent over the same link before, because that sending may still get a reply.
+        """
         peers = self._asker.peers
         link = peers.links.get(self.peer)
         self.started_ms = peers.now.now_ms
@@ -120,9 +133,10 @@ class PeerQuestion(Question[A], Request):
             self.close()
 
     def answer(self, link: Link, message: Answer) -> None:
-        """Takes the peer's reply and resumes the job. If the reply refuses for a stale topology, the topologies are synced.
+        """Stores the peer's reply and resumes the job. If the peer has refused the request because the two nodes have
+        different topologies, the node with the older topology is brought up to date.
 
-        A question in the foreground counts as answered even if the job no longer waits for it.
+        Unless this is a `background` question, the peer is also noted as having answered, even if the job no longer waits.
         """
         if not isinstance(message, self._kind):
             return
@@ -149,10 +163,11 @@ class PeerQuestion(Question[A], Request):
 
 
 class SameTopologyQuestion(PeerQuestion[A]):
-    """Takes no refusal for a stale topology as its reply (T5).
+    """Sends a peer a request on behalf of a background job, and keeps waiting if the peer refuses because the two nodes have
+    different topology documents (T5).
 
-    A peer that is behind gets the document, and then the question again. If this node is behind, the question stays open. The
-    peer sends its document, which resumes the job.
+    If the peer's document is older, the peer gets this node's document and then the request again. If this node's document is
+    older, the peer sends its own document. The arrival of that document resumes the job.
     """
 
     def take(self, reply: A) -> None:
@@ -165,7 +180,9 @@ class SameTopologyQuestion(PeerQuestion[A]):
 
 
 def refusals_in(message: Answer) -> set[int]:
-    """Returns the codes with which a reply refuses its question, or some positions of it (core/peers/messages.py)."""
+    """Returns the error codes with which a reply refuses a whole request, or single keys of the request
+    (core/peers/messages.py).
+    """
     refused: int | list[tuple[int, int]] = getattr(message, "refused", 0)
     if isinstance(refused, list):
         return {code for _, code in refused}

@@ -22,7 +22,12 @@ from ringwise.core.peers.requests import Peers
 
 
 class Jobs:
-    """Starts and tracks the jobs of one node. A job is background work on a fiber, which can wait for peers and timers."""
+    """Starts and tracks the jobs of one node. A *job* is background work that runs on a *fiber* (a greenlet), so that it can
+    wait for peers and timers.
+
+    A *short job* comes from `start`, and ends when its work returns. A *question* is a job's request to one node, which
+    receives that node's reply.
+    """
 
     def __init__(self, peers: Peers, topology: Topology, fibers: Fibers) -> None:
         self.peers = peers
@@ -36,29 +41,36 @@ class Jobs:
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether no running job has a record that it may still store or send. Tombstone collection needs that (V8)."""
+        """Returns whether no running job holds a record that it may still store or send.
+
+        Such a record could bring a deleted key back, so tombstones are collected only when no job holds one (V8).
+        """
         return not any(holds_records() for holds_records in self._under_way.values())
 
     def start(self, work: Callable[[Job], None], *, holds_records: HoldsRecords = always) -> None:
-        """Starts `work` as a short job on a new fiber, and returns when it ends or first waits.
+        """Starts `work` as a short job on a new fiber, and returns as soon as `work` ends or waits for the first time.
 
-        `holds_records` tells whether the job has a record that it may still store or send. Tombstone collection needs a
-        moment in which no job has one, so work that clients cause all the time must not hold any.
+        `holds_records` returns whether the job currently holds a record that it may still store or send. Tombstone collection
+        waits for a moment in which no job holds one. So jobs that clients start all the time must hold none, or that moment
+        would never come.
         """
         self.fibers.start(self._run_short, work, holds_records)
 
     def plan(self, plan: Callable[[], float], *, holds_records: HoldsRecords = always) -> PlannedJob:
-        """Returns a job that lasts as long as the node, and whose timer calls `plan` to decide what the job should be doing.
+        """Returns a job that lasts as long as the node. The job's timer calls the function `plan` to decide what the job
+        should be doing.
 
-        `plan` calls the job's `run` or `cancel`, and returns the time at which it wants to be called again. It is also called
-        whenever a piece of work has ended. `holds_records` is as for `start`, and counts only while a piece of work runs.
+        That function calls the job's `run` or `cancel`, and returns the time at which it wants to be called again. It is also
+        called whenever a piece of work has ended. `holds_records` returns whether the running work holds a record that it may
+        still store or send, which delays tombstone collection.
         """
         return PlannedJob(self, plan, holds_records)
 
     def run(self, job: Job, work: Callable[[], None], holds_records: HoldsRecords) -> None:
-        """Runs a job's work on the present fiber, and closes its questions afterwards. A cancellation ends the work quietly.
+        """Runs a job's work on the current fiber, and closes the job's questions afterwards. Cancelled ends the work without
+        an error.
 
-        The job counts as under way meanwhile. The work of all jobs passes here.
+        Every job runs its work through this method, so that `is_quiescent` can call the `holds_records` of all running work.
         """
         self._under_way[job] = holds_records
         try:
@@ -69,12 +81,16 @@ class Jobs:
             job.close_questions()
 
     def receive(self, peer: NodeId, request_id: int, reply: object) -> None:
-        """Hands a reply to the job that has posted its question. Ignores one that is late."""
+        """Passes a peer's reply to the question that `Job.post` has created for this request. Ignores the reply if that
+        question is closed.
+        """
         if (question := self.posted.get((peer, request_id))) is not None:
             question.take(reply)
 
     def apply_topology(self) -> None:
-        """Resumes the short jobs, so that those with outdated questions ask again in this turn (T5)."""
+        """Resumes all short jobs after a change of the topology, so that a job whose questions are now outdated asks again at
+        once (T5).
+        """
         for job in list(self._short):
             job.resume()
 
@@ -93,9 +109,10 @@ class Jobs:
         return min((job.due_ms for job in self._short), default=inf)
 
     def _resume_others(self) -> float:
-        """Resumes the jobs from `start` that are paused until a later time, so that they check again what they wait for.
+        """Resumes the short jobs whose pauses have not ended yet, so that they check again what they wait for.
 
-        It runs only after `Timers.wake_all`, and returns infinity.
+        This timer callback returns infinity, so it never schedules itself. It runs only when `Timers.wake_all` wakes all
+        timers, as when a peer comes or goes.
         """
         now_ms = self.peers.now.now_ms
         for job in [job for job in self._short if job.due_ms > now_ms]:
@@ -104,7 +121,11 @@ class Jobs:
 
 
 class PlannedJob(Job):
-    """Runs one piece of work at a time, as its plan says. The work waits only by the methods of its job."""
+    """Runs background work for as long as the node lives, one piece at a time.
+
+    A timer calls the function `plan`, which chooses the work by calling `run` or `cancel`. The work must wait only through
+    the methods of this job.
+    """
 
     def __init__(self, jobs: Jobs, plan: Callable[[], float], holds_records: HoldsRecords) -> None:
         super().__init__(jobs.peers, jobs.topology, jobs.fibers, jobs.posted, jobs.peers.timers.add(self._go_on))

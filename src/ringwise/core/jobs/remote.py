@@ -20,7 +20,9 @@ A = TypeVar("A", bound=Answer)
 
 
 class RemoteFailed(Exception):
-    """The dialogue with a peer cannot go on at present. `refusal` is the peer's code, if it has refused a question."""
+    """Is raised when a background job cannot get an answer from a peer at present. `refusal` is the peer's error code if the
+    peer has refused the request, and otherwise 0.
+    """
 
     def __init__(self, refusal: int = 0) -> None:
         super().__init__(refusal)
@@ -36,12 +38,17 @@ class NoAnswer(RemoteFailed):
 
 
 class Remote:
-    """Stands for one peer, on its present link. The constructor and all methods that wait may raise RemoteFailed."""
+    """Lets a background job send requests to one peer and wait for the answers. All requests use the link that the peer had
+    when this object was made.
+
+    The constructor and all methods that wait may raise RemoteFailed.
+    """
 
     def __init__(self, job: Job, peer: NodeId, patience_ms: float, check: Callable[[], None] = lambda: None) -> None:
-        """Binds a job to the peer's present link, or raises PeerDown if there is none.
+        """Binds `job` to the peer's present link, or raises PeerDown if there is no link.
 
-        Each answer may take `patience_ms`. `check` is called after each pause, and raises RemoteFailed if the job gives up.
+        Each answer may take up to `patience_ms`. `check` is called whenever the job wakes from a wait. It can raise
+        RemoteFailed to make the job give up.
         """
         if peer not in job.peers.links:
             raise PeerDown
@@ -56,9 +63,11 @@ class Remote:
     def ask(
         self, kind: Callable[..., messages.Message], answer: type[A], *fields: object, **options: object
     ) -> Callable[[], A]:
-        """Sends a question, and returns a function that waits for its answer. So several peers can work side by side.
+        """Sends the peer a request of the message class `kind`, and returns a function that waits for the answer. So a caller
+        can ask several peers before it waits for any.
 
-        The `fields` and `options` are those of the message, after its id and its epoch.
+        The message is built from a new request id, the topology's epoch, and then `fields` and `options`. `answer` is the
+        class of the expected answer.
         """
         question = self._send(kind, *fields, **options)
 
@@ -72,15 +81,15 @@ class Remote:
 
     @property
     def asked_bytes(self) -> int:
-        """Returns the size of the frame of the last question."""
+        """Returns the encoded size of the last request in bytes."""
         return 0 if self._question is None else len(self._question.frame)
 
     def read(self, row_keys: list[bytes], digests: list[bytes]) -> Iterator[dict[int, bytes | None]]:
-        """Asks the peer for those records that differ from these digests, and returns an iterator over the parts of its
-        answer.
+        """Asks the peer for its records of these keys, but only for those whose checksums differ from `digests`. Returns an
+        iterator that waits for each part of the answer.
 
-        The iterator waits for each part, and yields the differing records by their positions, with None for a refusal. All
-        keys must be of one incarnation of a bucket. The caller has to call `close` afterwards.
+        Each part maps indexes into `row_keys` to the peer's records, or to None where the peer has refused the key. All row
+        keys must have the same bucket prefix. The caller has to call `close` afterwards.
         """
         slots = list(map(slot_of_row, row_keys))
         question = self._send(messages.Read, False, slots, row_keys, digests, background=True)
@@ -98,14 +107,14 @@ class Remote:
             unanswered.difference_update({*reply.positions, *refused} or positions)
 
     def close(self) -> None:
-        """Ignores further answers to the last question."""
+        """Ignores further answers to the last request."""
         if self._question is not None:
             self._question.close()
 
     # -- waiting
 
     def check(self) -> None:
-        """Raises RemoteFailed if the link is broken, or if the job has to give up."""
+        """Raises PeerDown if the link has broken. Then calls the constructor's `check`, which may raise RemoteFailed."""
         if self.job.peers.links.get(self.peer) is not self._link:
             raise PeerDown
         self._check()

@@ -19,7 +19,7 @@ from ringwise.core.peers.messages import NodeId
 
 
 class Sample(NamedTuple):
-    """What one owner has counted of one bucket, in the slots that belong to one set of owners."""
+    """Holds one owner's count of a bucket's keys, and its Merkle root, over all slots that have the same set of owners."""
 
     counts: Counts = Counts()
     expired: int = 0  # of these keys. Each owner notes them in its own time, so they are not compared
@@ -48,11 +48,12 @@ def samples_of(
     roots: Mapping[int, int],
     owner_set: Sequence[int],
 ) -> dict[int, Sample]:
-    """Adds up one bucket's counts over all slots that have the same set of owners, and returns a `Sample` for each set, by
-    the set's number.
+    """Adds up one bucket's key counts over all slots that have the same set of owners. Returns a dict from the number of each
+    set to a `Sample` with the totals. Sets without records are left out.
 
-    All arguments are by slot: the packed counts, the number and the bytes of expired keys, the Merkle root, and the number of
-    the set. Sets without records are left out. A `memory` bucket may have no roots.
+    Each argument is indexed by slot. `packed` has the slot's counts of records, keys and bytes, as bit fields of one integer.
+    `expired` and `expired_bytes` have the number and the size of the slot's expired keys. `roots` has the slot's Merkle root,
+    and may be empty for a `memory` bucket. `owner_set` has the number of the slot's set of owners.
     """
     expired_keys, bytes_of_expired, hashes = (_by_set(each, owner_set) for each in (expired, expired_bytes, roots))
     return {
@@ -73,11 +74,12 @@ def _by_set(by_slot: Mapping[int, int], owner_set: Sequence[int]) -> defaultdict
 
 
 def supporters(sample: Sample, samples: Samples) -> list[NodeId]:
-    """Returns the owners that agree with a sample, which is one owner's count of keys and Merkle root. `samples` has all
-    samples of each owner.
+    """Returns the owners that agree with `sample`. A *sample* is one owner's count of keys, together with its Merkle root.
+    `samples` has the samples that each owner has reported so far.
 
-    An owner agrees if one of its own samples has the same root and number of keys. Under writes, owners count at different
-    moments. So an owner whose samples differ also agrees if the number lies between its lowest and its highest count.
+    An owner agrees if one of its samples has the same root and count. While clients write, that rarely happens, because the
+    owners count at different moments. So an owner whose samples have changed also agrees if the count in `sample` lies
+    between its lowest and its highest count.
     """
 
     def agrees(own: Sequence[Sample]) -> bool:
@@ -91,10 +93,12 @@ def supporters(sample: Sample, samples: Samples) -> list[NodeId]:
 
 
 def best_of(samples: Samples) -> Sample:
-    """Returns the sample, one owner's count of keys, with which the most owners agree.
+    """Returns the sample with which the most owners agree. A *sample* is one owner's count of keys, together with its Merkle
+    root.
 
-    A tie goes to more records, and then to fewer live keys: an owner that lags lacks records, or still has keys that were
-    deleted.
+    In a tie, the sample with more records wins, tombstones included, because an owner that has missed writes lacks records.
+    After that, the sample with fewer live keys wins, because an owner that has missed deletions still counts the deleted
+    keys.
     """
 
     def rank(sample: Sample) -> tuple[int, int, int]:
@@ -115,8 +119,8 @@ class Census:
     """Collects the owners' reports of their key counts. Slots with the same *set* of owners are counted together, and each
     set has a number.
 
-    A report has a *sample* for each bucket and set: the counts and the Merkle root. A set is *settled* when `need` of its
-    owners have reported, and agree on the buckets in `exact`. `need` is like the R of a level.
+    A report has a *sample* for each bucket and set, which consists of the key counts and the Merkle root. A set is *settled*
+    when `need` of its owners have reported and agree on the buckets in `exact`. So `need` is a read quorum, like R.
     """
 
     def __init__(self, sets: dict[int, Replicas], need: int, exact: Collection[int]) -> None:
@@ -133,7 +137,7 @@ class Census:
 
     @property
     def may_settle(self) -> bool:
-        """Returns whether enough owners of each unsettled set have reported, so that they only have to agree."""
+        """Returns whether enough owners of each unsettled set have reported, whether or not their samples agree."""
         return all(self._are_enough(number, self._reports.get(number, ())) for number in self.unsettled)
 
     def is_reported(self, number: int) -> bool:
@@ -150,8 +154,10 @@ class Census:
                     del self.unsettled[number]
 
     def total(self, bucket: int) -> Counts:
-        """Returns a bucket's counts without expired keys. It sums, over all sets that have a report, the sample with which
-        the most owners agree.
+        """Returns a bucket's key counts, without expired keys.
+
+        For each set that has a report, it takes the sample with which the most owners agree. The result is the sum of these
+        samples.
         """
         return total(
             best_of(self._samples(bucket, number)).live for number in self._occupied[bucket] & self._reports.keys()

@@ -25,7 +25,11 @@ REPEAT_MS = 1_000.0  # A report is repeated after this time, because it may be l
 
 
 class Space(NamedTuple):
-    """The bytes of a file system, as one node sees them. The *reserve* is the free space that flushes and compactions need."""
+    """Describes the space on a file system, as one node sees it.
+
+    The *reserve* is the free space that memtable flushes and compactions need. The disk's *level* is AMPLE, LOW or FULL,
+    depending on the free space above the reserve.
+    """
 
     free_bytes: int
     reserve_bytes: int
@@ -33,7 +37,7 @@ class Space(NamedTuple):
 
     @property
     def room_bytes(self) -> int:
-        """Returns the free space above the reserve, which is negative below it."""
+        """Returns the free bytes minus the reserve, which may be negative."""
         return self.free_bytes - self.reserve_bytes
 
     @property
@@ -42,10 +46,10 @@ class Space(NamedTuple):
         return LOW_SHARE * (self.stored_bytes + self.reserve_bytes)
 
     def level(self, before: int) -> int:
-        """Returns how full the disk is: AMPLE, LOW or FULL. `before` is its previous level.
+        """Returns the disk's level, given its previous level `before`.
 
-        A disk becomes FULL when it is down to its reserve. It stays so until somewhat more is free, so that refusals do not
-        come and go.
+        A disk becomes FULL when its free space falls below the reserve. It stays FULL until somewhat more than the reserve is
+        free, so that the node does not keep switching between refusing and accepting writes.
         """
         if self.room_bytes < (RESUME_SHARE * self.reserve_bytes if before == FULL else 0):
             return FULL
@@ -53,16 +57,21 @@ class Space(NamedTuple):
 
 
 def lack_room(owners: Collection[NodeId], levels: Mapping[NodeId, int]) -> bool:
-    """Returns whether one of these owners is full, and no majority of them has ample room to go on without it."""
+    """Returns whether a slot with these owners must refuse new data for lack of disk space.
+
+    That is so if one owner's disk is FULL, unless a majority of the owners has AMPLE space. `levels` says how full each
+    node's disk is. A node that is missing there counts as AMPLE.
+    """
     found = [levels.get(owner, AMPLE) for owner in owners]
     return FULL in found and 2 * found.count(AMPLE) <= len(found)
 
 
 class FullDisks(NodeProtocol):
-    """Exchanges with the other members how full their disks are, as a level: AMPLE, LOW or FULL. It tells `Quotas` which
-    buckets lack room.
+    """Exchanges reports with the other members on how full their disks are. Tells `Quotas` which buckets must refuse new data
+    for lack of space.
 
-    It has no timer: `measured` drives it.
+    A disk's *level* is AMPLE, LOW or FULL. A node's *reserve* is the free space that its memtable flushes and compactions
+    need. The class has no timer, and sends reports only when `measured` is called.
     """
 
     def __init__(self, shared: SharedState, quotas: Quotas) -> None:
@@ -77,7 +86,11 @@ class FullDisks(NodeProtocol):
         self._repeats = 0
 
     def with_neighbours(self, own: Space) -> Space:
-        """Returns `own` plus what the other members on this file system store and reserve, since all may compact at once."""
+        """Returns this node's disk figures `own`, with the stored bytes and the reserves of the other members on the same
+        file system added.
+
+        The reserves add up because all these members may compact at the same time.
+        """
         reports = [self._reports[peer] for peer in self._neighbours()]
         return Space(
             own.free_bytes,
@@ -86,11 +99,11 @@ class FullDisks(NodeProtocol):
         )
 
     def measured(self, volume: bytes, own: Space, can_free: bool = False) -> None:
-        """Updates the level of this node's disk from a new measurement, and reports it to other members.
+        """Updates the level of this node's disk from the new measurement `own`, and reports the level to other members.
 
-        `volume` names the file system, and differs on each machine. `can_free` says that the node still has data of flushed
-        buckets to erase. The disk counts as ample while any member on it has such data, because space is about to be freed
-        (S13).
+        `volume` identifies the file system among those of all machines. `can_free` means that this node has yet to erase the
+        data of emptied buckets. The disk counts as AMPLE while any member on it has such data, because space is about to be
+        freed (S13).
         """
         self._volume = volume
         self.space = self.with_neighbours(own)
@@ -120,8 +133,9 @@ class FullDisks(NodeProtocol):
     def _audience(self, is_news: bool) -> list[NodeId]:
         """Returns the members to which this node sends its disk report now.
 
-        A new level goes to all members, and any report to those on the same file system. Once a second, the report is
-        repeated: to all if room is short, and otherwise to one more member, in turn.
+        With `is_news`, the level has changed, and all members get the report. Otherwise only the members on the same file
+        system get it. Once a second, further members are added in case a report was lost. These are all members if the level
+        is not AMPLE, and otherwise one member, in rotation.
         """
         others = [member for member in self._topology.members if member != self._peers.me]
         if is_news or not others:

@@ -42,7 +42,7 @@ _NO_REPORT = Report((), {})
 
 
 class BucketKeys(NamedTuple):
-    """The keys of a bucket in the whole cluster."""
+    """Holds the number of keys that a bucket has in the whole cluster, with figures on their expiry and size."""
 
     keys: int
     expires: int  # keys with a time to live
@@ -51,7 +51,9 @@ class BucketKeys(NamedTuple):
 
 
 class KeyCounter(NodeProtocol):
-    """Counts keys for this node's clients, and answers the counts of other nodes."""
+    """Counts the keys of buckets in the whole cluster for this node's clients. Also counts this node's own keys when other
+    nodes ask.
+    """
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -67,7 +69,9 @@ class KeyCounter(NodeProtocol):
         return sum(counts.keys for prefix in self._live if (counts := self._store.counts(prefix, b"")))
 
     def count(self, bucket: Bucket, level: Level, done: Callable[[Counts | None], None]) -> None:
-        """Calls `done` with the counts of a bucket, or with None if some slots cannot be counted at this level."""
+        """Counts the keys of a bucket, and calls `done` with the counts. `done` gets None if, for some slot, too few owners
+        answer or agree for the consistency level `level`.
+        """
 
         def exact(job: Job) -> None:
             count = _Count(self._shared, self._reporter, job, [bucket], level.read_scope, level.r)
@@ -97,7 +101,9 @@ class KeyCounter(NodeProtocol):
         self._shared.jobs.start(work, holds_records=never)
 
     def update(self, done: Callable[[], None]) -> None:
-        """Counts the keys of all buckets into `buckets`, and then calls `done`. A count younger than FRESH_MS is used again."""
+        """Counts the keys of all buckets, stores the result in the attribute `buckets`, and then calls `done`. Skips the
+        counting if the last result is younger than FRESH_MS.
+        """
         if self._now.now_ms < self._updated_ms + FRESH_MS:
             done()
             return
@@ -117,7 +123,9 @@ class KeyCounter(NodeProtocol):
             done()
 
     def _publish(self, found: dict[int, Counts]) -> None:
-        """Sets `buckets` and `record_bytes` from the counts that were found. An uncounted bucket keeps its earlier figures."""
+        """Sets the attributes `buckets` and `record_bytes` from `found`, which has key counts by bucket number. A bucket that
+        is missing from `found` keeps its earlier figures.
+        """
         known = {
             number: each for number, each in self.buckets.items() if number not in found and self._buckets.get(number)
         }
@@ -130,7 +138,9 @@ class KeyCounter(NodeProtocol):
         self.record_bytes = of_all.size_bytes // max(1, of_all.records)
 
     def receive(self, link: Link, message: KeyCounts) -> None:
-        """Answers another node's request to count keys, or passes its answer to the job that has asked."""
+        """Handles a message from another node. A request to count keys is answered. An answer to this node's own request is
+        passed to the job that waits for it.
+        """
         if message.buckets is None:
             self._answer(link.peer, message)
             return
@@ -170,9 +180,10 @@ class _Count(NodeProtocol):
         scope: int,
         agreeing: int | None = None,
     ) -> None:
-        """Prepares a count of the buckets. `agreeing` owners of each set have to agree, as with the R of a level.
+        """Prepares a count of the keys in `buckets`.
 
-        With None, a majority is asked, and need not agree.
+        `agreeing` is a read quorum, like R: so many owners of each set must report matching counts. If it is None, a majority
+        of each set must report, and their counts may differ.
         """
         super().__init__(shared)
         topology = self._topology
@@ -197,16 +208,17 @@ class _Count(NodeProtocol):
     def ask_once(self, early: Callable[[], None] = lambda: None) -> None:
         """Asks the owners for their counts, and waits until a majority of each set has reported, or SILENT_MS have passed.
 
-        Calls `early` if all sets have a report when this node has counted, and other reports are still awaited.
+        `early` lets the caller use preliminary figures. It is called when this node's own report arrives, if every set then
+        has at least one report and further reports are still awaited.
         """
         self._ask_owners(waits=False)
         self._collect(self._began_ms + SILENT_MS, is_last=True, early=early)
 
     def ask_until_owners_agree(self) -> bool:
-        """Asks the owners for their counts again and again, until enough of each set agree. Returns whether they have in
-        time.
+        """Asks the owners for their counts repeatedly, until enough owners of each set agree. Returns whether they have
+        agreed before the deadline.
 
-        The pauses between two rounds double.
+        The interval between two requests doubles each time.
         """
         deadline_ms = self._began_ms + AGREE_MS
         while True:
@@ -224,7 +236,7 @@ class _Count(NodeProtocol):
     def _ask_owners(self, *, waits: bool) -> None:
         """Asks the owners of the unsettled sets to count, except those whose answer to the last request is still awaited.
 
-        With `waits`, each owner lets its pending transactions end before its first count (R21).
+        With `waits`, an owner that has not counted yet first waits for its pending transactions to commit or abort (R21).
         """
         me = self._peers.me
         buckets = self._counted_buckets
@@ -240,10 +252,10 @@ class _Count(NodeProtocol):
             self._reporter.report(buckets, self._epoch, me in waiting, self._questions[me].take)
 
     def _collect(self, until_ms: float, *, is_last: bool, early: Callable[[], None] = lambda: None) -> None:
-        """Waits for reports until `until_ms`, or until all sets are settled, and adds them to the census.
+        """Waits for reports until `until_ms`, or until all sets are settled, and adds the reports to the census.
 
-        With `is_last`, it waits for this node's own report even beyond `until_ms`. It calls `early` if that report gives
-        every set at least one, while others are still awaited.
+        With `is_last`, the wait for this node's own report may go beyond `until_ms`. `early` is called when this node's own
+        report arrives, if every set then has at least one report and further reports are still awaited.
         """
         me = self._peers.me
         census = self.census
@@ -261,7 +273,9 @@ class _Count(NodeProtocol):
                 return
 
     def counted_slots(self) -> dict[range, int]:
-        """Returns, for each range of slots that a counted bucket uses, how many of its slots an owner has reported on."""
+        """Returns a dict with an entry for the slot range of each bucket that is being counted. The value is the number of
+        slots in that range on which at least one owner has reported.
+        """
         census = self.census
         return {
             slots: len(slots)
@@ -271,7 +285,11 @@ class _Count(NodeProtocol):
         }
 
     def estimates(self) -> dict[int, Counts]:
-        """Returns the counts of each bucket of which some slots were counted, by its number, and scaled to all its slots."""
+        """Returns estimated key counts by bucket number.
+
+        If owners have reported on only some slots of a bucket, the counts are extrapolated to all its slots. A bucket without
+        any reported slot is left out.
+        """
         counted = self.counted_slots()
         found = {}
         for bucket in self._counted_buckets:
@@ -283,18 +301,21 @@ class _Count(NodeProtocol):
 
 
 class _Reporter(NodeProtocol):
-    """Counts the keys of this node, one portion in each run of the timers."""
+    """Counts the keys that this node stores, for a node that adds up the counts of the whole cluster. The counting runs as a
+    background job, in small portions.
+    """
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self._under_way = 0
 
     def report(self, buckets: list[Bucket], epoch: int, waits: bool, done: Callable[[Report], None]) -> None:
-        """Counts this node's keys of the buckets in a job, and calls `done` with the report.
+        """Counts this node's keys in `buckets`, and calls `done` with the report.
 
-        With `waits`, the pending transactions have to end first (R21). The report is empty if they do not end in time, or if
-        too many counts are under way. It is also empty unless the topology has this `epoch`, because it names sets of owners
-        by numbers that change with the topology.
+        With `waits`, the count first waits for pending transactions to commit or abort (R21). The report is empty if that
+        takes too long, or if too many counts are under way. The report is also empty if this node's topology has another
+        epoch than `epoch`. The asker would misread it then, because a report refers to sets of owners by numbers that change
+        with the topology.
         """
 
         def work(job: Job) -> None:
@@ -310,10 +331,11 @@ class _Reporter(NodeProtocol):
             self._shared.jobs.start(work, holds_records=never)
 
     def _await_transactions(self, job: Job, buckets: list[Bucket]) -> bool:
-        """Waits for the transactions that are pending in these buckets now, and returns whether they have ended in time.
+        """Waits until the transactions that are now pending in these buckets have committed or aborted. Returns False if that
+        takes longer than AGREE_MS.
 
-        Transactions that begin later need not be counted, because no client had seen their changes when the count began.
-        Returns False at once while the node is still loading its pending transactions.
+        Later transactions are not waited for, because no client had seen their changes when the count began. Returns False at
+        once while the node is still loading its pending transactions from disk.
         """
         rows = self._shared.pending_rows
         deadline_ms = self._now.now_ms + AGREE_MS
@@ -330,10 +352,11 @@ class _Reporter(NodeProtocol):
         return True
 
     def _count(self, job: Job, buckets: list[Bucket]) -> Report:
-        """Returns this node's counts of the buckets, for each set of owners to which it belongs.
+        """Returns a report of this node's key counts in `buckets`. Slots that have the same set of owners are counted
+        together.
 
-        A set is left out while the store's counts of one of its slots are not ready, as after a start. The job pauses between
-        portions of the work.
+        The report covers each set that includes this node. It leaves a set out while the store has not yet counted one of
+        that set's slots, as after a start. `job` pauses between portions of the work.
         """
         store = self._store
         topology = self._topology

@@ -29,7 +29,10 @@ class KeyLister(NodeProtocol):
         self.count_max = max(1, self._config.frame_bytes_max // (USUAL_KEY_BYTES + 8))
 
     def name_keys(self, link: Link, message: messages.Scan) -> None:
-        """Answers another node's Scan message with this node's keys in the range, deleted ones included, or with a refusal."""
+        """Answers another node's Scan message with this node's keys in the requested range, including deleted keys.
+
+        Sends a refusal instead if the topologies of the two nodes differ too much, or the store is overloaded or damaged.
+        """
         self._shared.pending_rows.after_loading(partial(self._name_keys, link, message))
 
     def _name_keys(self, link: Link, message: messages.Scan) -> None:
@@ -57,9 +60,10 @@ class KeyLister(NodeProtocol):
         self._peers.post(link, encode(structs.replace(listed, id=request_id)))
 
     def list_keys(self, question: messages.Scan, then: Callable[[ScanReply], None]) -> bool:
-        """Lists this node's keys for one page of a scan, and calls `then` with a reply that has no id yet.
+        """Lists this node's keys for the page of a scan that `question` asks for, and calls `then` with the reply. The
+        reply's request id is left at 0.
 
-        Returns False, and lists nothing, if too many listings wait in the store.
+        Returns False, and lists nothing, if too many other listings are already waiting in the store.
         """
         prefix = question.bucket
         start = question.start
@@ -109,10 +113,12 @@ class KeyLister(NodeProtocol):
     def _with_pending(
         self, question: messages.Scan, groups: Iterable[tuple[bytes, bytes]], listed: ScanReply
     ) -> ScanReply:
-        """Returns the listing extended by the keys that pending transactions are about to change.
+        """Returns the reply `listed`, extended by the keys that pending transactions are about to change. `groups` has the
+        changes of those transactions.
 
-        These keys come last, and without a verdict, the owner's statement whether the key exists. So the coordinator reads
-        them, and that read waits for the transaction (R21). If they are many, the page ends earlier.
+        The added keys come last. For them, the reply does not state whether they exist. So the scan's coordinator has to read
+        them, and such a read waits for the transaction (R21). If there are more such keys than a page may have, the reply
+        covers a shorter range.
         """
         end = listed.end
         count = max(1, min(question.limit, self.count_max))

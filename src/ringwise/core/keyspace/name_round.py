@@ -26,16 +26,17 @@ STRAGGLER_FACTOR = 4
 
 
 class Need(NamedTuple):
-    """So many of these owners have to answer."""
+    """States the quorum that a scan needs for some slots: `answers` of the nodes in `owners` have to list their keys."""
 
     owners: tuple[NodeId, ...]
     answers: int
 
 
 class Listings:
-    """Merges the owners' lists of keys in one round of a scan.
+    """Merges the lists of keys that the owners return for one page of a scan.
 
-    An owner may *skip* a slot that has only deleted or expired keys, and send the slot's Merkle root instead of listing them.
+    A record is *dead* if its key is deleted or expired. An owner may *skip* a slot that has only dead records, and send the
+    slot's Merkle root instead of listing them. A *scan position* is a cursor, which consists of a slot and a hash of a key.
     """
 
     def __init__(self, bucket: Bucket, end: int) -> None:
@@ -57,10 +58,10 @@ class Listings:
         self.end = min(self.end, listed.end)
 
     def straggler(self, start: int) -> NodeId | None:
-        """Returns the owner whose list covers a far shorter range from the scan position `start` than all other lists,
-        because it lists slots that the others skip.
-
+        """Returns the owner whose list ends far earlier than all other lists, measured from the scan position `start`.
         Returns None if there is no such owner.
+
+        An owner counts only if it has listed keys of a slot that another owner has skipped.
         """
         ends = self.ends
         if len(ends) < 2:
@@ -72,18 +73,19 @@ class Listings:
         )
 
     def slots_in_doubt(self) -> list[int]:
-        """Returns the skipped slots in which the owners may have different dead records, so that they have to list these
-        after all.
+        """Returns the skipped slots in which the owners may have different dead records.
 
-        Two different dead copies of a key can merge into a live one (verdicts.py).
+        The caller has to ask the owners to list these slots after all, because two different dead records of a key can merge
+        into a live one (verdicts.py).
         """
         return self.dead.slots_in_doubt(self._slot_of, self.end)
 
 
 class NameRound(NodeProtocol):
-    """One round of a scan: it asks owners to list their keys, until enough have answered for every slot.
+    """Asks owners to list their keys for one page of a scan, until enough owners have answered for every slot.
 
-    Each `Need` names the owners of some slots, and how many of them have to answer.
+    Each `Need` names the owners of some slots, and says how many of them have to answer. A *question* is the request to one
+    owner, and receives that owner's reply.
     """
 
     def __init__(
@@ -108,11 +110,12 @@ class NameRound(NodeProtocol):
         self._listings = Listings(bucket, message.end)
 
     def run(self, hedge_ms: float, deadline_ms: float, *, must_hedge: bool = False) -> Listings | None:
-        """Asks owners for their keys until enough have answered, and returns their merged lists.
+        """Asks owners for their keys until enough have answered, and returns the merged lists. Returns None if a new topology
+        has outdated the lists.
 
-        Returns None if a new topology has outdated the lists. It asks one more owner after each `hedge_ms`. Raises
-        ReadNotAnswered if too few owners answer by the deadline, or with `must_hedge` as soon as no further owner is left.
-        Raises Overloaded if too many listings wait at this node.
+        Each time `hedge_ms` passes, one more owner is asked for each unmet need. Raises ReadNotAnswered if too few owners
+        answer by `deadline_ms`. With `must_hedge`, also raises it as soon as one more owner should be asked and none is left.
+        Raises Overloaded if this node's store has too many listings waiting.
         """
         next_hedge_ms = self._now.now_ms + hedge_ms
         self._ask_this_node()
@@ -155,9 +158,9 @@ class NameRound(NodeProtocol):
             own.take(ScanReply(0, 0, [], OVERLOADED))
 
     def _take(self, question: Question[ScanReply]) -> None:
-        """Adds an owner's reply to the listings, unless the question is lost or refused.
+        """Merges an owner's reply into the lists of keys. Does nothing if the owner has sent no reply or has refused.
 
-        Raises Overloaded if this node has refused its own question for that reason.
+        Raises Overloaded if the owner is this node itself, and its store was too busy to list the keys.
         """
         if (listed := question.reply) is None:
             return
@@ -167,10 +170,11 @@ class NameRound(NodeProtocol):
             self._listings.add(question.peer, listed)
 
     def _ask_more(self, unmet: list[Need], extra: int = 0, *, needs_extra: bool = False) -> None:
-        """Asks further owners for each unmet need, until enough have answered or are being asked, and `extra` more.
+        """Asks further owners for each need in `unmet`. The aim is that the owners that have answered or are being asked
+        exceed the needed number by `extra`.
 
-        Raises ReadNotAnswered if too few owners are left for a need, or with `needs_extra` if too few are left for the extra
-        ones.
+        Raises ReadNotAnswered if too few owners are left to meet a need. With `needs_extra`, the `extra` owners count as
+        needed, too.
         """
         for need in unmet:
             expected = self._answers(need) + len(self._questions.keys() & need.owners)

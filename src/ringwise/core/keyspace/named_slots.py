@@ -55,10 +55,12 @@ def encode_file(named: int, lapsed: Lapsed) -> bytes:
 
 
 def decode_file(data: bytes) -> tuple[int, Lapsed]:
-    """Returns the slots for which clients were told that this node is the primary, and the slots that have got another
-    primary since, with the times of that.
+    """Decodes the file in which a node saves the slots for which clients may take it as the primary. Raises ValueError if the
+    file is damaged.
 
-    Raises ValueError if the file is damaged.
+    Returns two values. The first has the slots that slot maps of clients currently assign to this node. The second lists
+    slots that have since got another primary, as pairs of the time of that change and the slots. Each set of slots is an
+    integer with one bit for each slot.
     """
     body = data[_CHECKSUM_BYTES:]
     if xxh3_64_digest(body) != data[:_CHECKSUM_BYTES]:
@@ -79,15 +81,19 @@ def _unpacked(data: bytes) -> int:
 
 
 class NamedSlots:
-    """Remembers the slots for which clients in cluster mode may take this node as the primary, so that its SCAN lists them.
+    """Remembers the slots for which Redis Cluster clients may take this node as the primary, so that SCAN on this node lists
+    the keys of those slots.
 
-    A slot is *named* for a node once a client has got a slot map with that node as its primary; the map's sender tells that
-    node. A named slot *lapses* when it has another primary, and is then listed only for connections that may still use an old
-    map. A set of slots is an integer with one bit for each.
+    A slot is *named* for a node once a client has got a slot map with that node as the slot's primary. The member that sends
+    the map tells the primary so. A named slot *lapses* when it gets another primary. SCAN then lists it only for connections
+    that may still use an old map. Named and lapsed slots are saved in a file. A set of slots is an integer with one bit for
+    each slot.
     """
 
     def __init__(self, peers: Peers, topology: Topology, compute: Callable[..., None]) -> None:
-        """Takes `compute`, which runs a function in a worker thread, and calls back with its error or None."""
+        """Starts with no named slots. `compute` runs a function in a worker thread, and then calls a callback with the
+        function's exception or None.
+        """
         self._peers = peers
         self._topology = topology
         self._compute = compute
@@ -103,9 +109,11 @@ class NamedSlots:
         self._timer = peers.timers.add(self._go_on)
 
     def start(self, saved: bytes | None, save: Callable[[bytes], None], warn: Callable[..., None]) -> None:
-        """Loads the slots from `saved`, the content of the file, if there is one. A damaged file counts as naming all slots.
+        """Loads the named and lapsed slots from `saved`, which is the content of the file, or None if there is no file. If
+        the file is damaged, all slots count as named.
 
-        `save` replaces the file, or raises OSError. `warn` logs a `reason`.
+        `save` replaces the file's content, or raises OSError. `warn` logs an error, which it gets as the keyword argument
+        `reason`.
         """
         self._save = save
         self._warn = warn
@@ -131,9 +139,9 @@ class NamedSlots:
         return listed
 
     def name(self, slots_by_primary: Mapping[NodeId, int]) -> None:
-        """Tells each member the slots for which it is the primary in a slot map that a client is about to get.
+        """Tells each member for which slots it is the primary in a slot map that a client is about to get.
 
-        The frames leave before the reply to that client.
+        The messages to linked members are sent before the client gets that map.
         """
         for member, slots in slots_by_primary.items():
             if member == self._peers.me:
@@ -160,9 +168,10 @@ class NamedSlots:
         self._lapsed = [(wall_ms, left) for wall_ms, lapsed in self._lapsed if (left := lapsed & ~slots)]
 
     def _go_on(self) -> float:
-        """Reviews this node's named slots, tells other members theirs, and saves changes. Returns when to run again.
+        """Updates this node's named slots, tells other members which slots were named for them, and saves the file if it is
+        outdated. Returns the time at which to call it again.
 
-        It also runs after each change of the topology, and of who is up.
+        It is also called whenever the topology changes, or a member comes up or goes down.
         """
         if self._topology.formed and self._peers.me in self._topology.members:
             self._review()
@@ -170,11 +179,13 @@ class NamedSlots:
         return self._save_changes()
 
     def _review(self) -> None:
-        """Updates the named slots after a change of the cluster. Slots with another primary lapse, but only while all members
-        are up.
+        """Updates the named slots after a change of the cluster. Slots that have another primary lapse, but only while all
+        members are up.
 
-        It also adds the slots that may have been named without a message to this node: all slots for a new member that may
-        have a former member's address, and those that older releases assume while the cluster has their format.
+        Also adds slots that may have been named without a message to this node. A new member of a cluster that has lost
+        members adds all slots, because old slot maps may have its address. While the cluster still uses the protocol of older
+        releases, which lacks such messages, the oldest member of each data centre adds all slots. Every other member then
+        adds the slots of which it is the primary.
         """
         topology = self._topology
         if self._is_new and topology.former:
@@ -216,9 +227,10 @@ class NamedSlots:
         return self._own[1]
 
     def _tell(self) -> None:
-        """Sends each member the slots for which it was named and has not been told yet.
+        """Sends each member the slots that were named for it and that it has not been told yet.
 
-        The slots stay queued while the member has no link, or the cluster's format lacks this message.
+        The slots stay queued while there is no link to the member, or while the cluster still uses an older protocol without
+        this message.
         """
         peers = self._peers
         topology = self._topology

@@ -40,7 +40,9 @@ class Quotas(NodeProtocol):
         self._timer = self._timers.add(self._count_next)
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """Takes the quotas from a new topology. A bucket that was flushed, or has another quota, has room until it is counted."""
+        """Takes the buckets' quotas from a new topology. A bucket that was emptied, or whose quota has changed, counts as
+        below its quota until its size is measured again.
+        """
         before = self._limits
         self._limits = {each: (each.prefix, each.rules.quota_mb) for each in self._buckets if each.rules.quota_mb}
         same = {each for each, limit in self._limits.items() if before.get(each) == limit}
@@ -51,7 +53,10 @@ class Quotas(NodeProtocol):
             self._set(bucket, False)
 
     def _count_next(self) -> float:
-        """Begins to count the buckets that are due, if this node is the first live member. Returns when to run again."""
+        """Begins to measure the sizes of the buckets whose quota check is due. Returns the time at which to call it again.
+
+        Only the first live member of the cluster measures, so on other nodes this does nothing.
+        """
         topology = self._topology
         now_ms = self._now.now_ms
         has_quotas = self._limits and topology.formed
@@ -69,9 +74,11 @@ class Quotas(NodeProtocol):
         return self._next_ms
 
     def _counted(self, bucket: Bucket, limit: tuple[bytes, int], counts: Counts | None) -> None:
-        """Decides from a count whether a bucket is over its quota, tells the other members, and schedules the next count.
+        """Decides from the size in `counts` whether a bucket has reached its quota, tells the other members, and schedules
+        the next measurement.
 
-        `counts` is None if some slots could not be counted. Then the bucket stays as it is.
+        `counts` is None if some slots could not be measured. The earlier decision then stands. `limit` has the bucket's
+        prefix and quota from when the measurement began. If either has changed, the measurement is ignored.
         """
         if self._limits.get(bucket) != limit:
             return

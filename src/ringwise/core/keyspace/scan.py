@@ -59,10 +59,11 @@ SAME_POSITION_READS = 256
 
 
 class Page(NamedTuple):
-    """One page of a scan.
+    """Holds one page of the result of a scan.
 
-    `cursor` is that of the next page, or 0 after the last one. `found` has the keys that exist, each with its record, which
-    for a large collection has no members. If only names were asked for, the record may be b"".
+    `cursor` is where the next page begins, or 0 after the last page. `found` has the existing keys, each paired with its
+    record. The record of a large collection comes without the collection's elements. If the caller has asked only for the
+    names of keys, a record may be b"".
     """
 
     cursor: int
@@ -73,7 +74,7 @@ Done: TypeAlias = Callable[[Page | Failure], None]
 
 
 class _Query(NamedTuple):
-    """What a client asks of a page."""
+    """Holds the parameters of a client's request for one page of a scan."""
 
     bucket: Bucket
     start: int  # a position
@@ -134,7 +135,11 @@ class ScanCoordinator(NodeProtocol):
 
 
 class _NameFinder(NodeProtocol):
-    """Asks the owners which keys they have for one page of a scan. Mostly, this takes one round."""
+    """Asks the owners which keys they have for one page of a scan.
+
+    A *round* asks a quorum of the owners of each slot, and one round is usually enough. The page ends where the shortest of
+    the owners' lists ends. A *scan position* is a cursor, which consists of a slot and a hash of a key.
+    """
 
     def __init__(self, shared: SharedState, job: Job, query: _Query, lister: KeyLister, rotation: int) -> None:
         super().__init__(shared)
@@ -146,8 +151,8 @@ class _NameFinder(NodeProtocol):
         self._unskipped: list[int] = []  # Owners have to name the dead keys of these slots.
 
     def find(self) -> Listings:
-        """Asks owners for the keys of the page, and returns their merged lists. Raises a Failure if the level cannot be
-        reached.
+        """Asks owners for the keys of the page, and returns the merged lists. Raises a Failure if too few owners answer for
+        the scan's consistency level.
         """
         had_straggler = False  # A page is tried only once without a straggler.
         while True:
@@ -164,8 +169,9 @@ class _NameFinder(NodeProtocol):
                 self._unskipped += in_doubt
 
     def _plan(self) -> tuple[int, list[Need]]:
-        """Returns the scan position at which the page ends at the latest, and for each set of owners of its slots, how many
-        have to answer.
+        """Returns the scan position at which the page ends at the latest, and the quorums that the slots up to there need.
+
+        Each quorum is a `Need`, which names a set of owners and says how many of them have to answer.
         """
         topology = self._topology
         bucket = self._query.bucket
@@ -205,17 +211,20 @@ class _NameFinder(NodeProtocol):
             self._job.close_questions()
 
     def _straggler(self, listings: Listings, needs: list[Need]) -> NodeId | None:
-        """Returns the owner whose short list alone limits the page, if the other owners that are up make a quorum; else None."""
+        """Returns the owner whose list of keys is far shorter in range than all other lists, and so keeps the page short.
+
+        Returns None if there is no such owner, or if the other live owners cannot form the quorums in `needs`.
+        """
         if (straggler := listings.straggler(self._query.start)) is None:
             return None
         others = _without(straggler, needs)
         return straggler if all(sum(map(self._peers.is_up, owners)) >= answers for owners, answers in others) else None
 
     def _ask_without(self, straggler: NodeId, end: int, needs: list[Need], delay_ms: float) -> Listings | None:
-        """Runs a round without the owner that has kept the page short, and returns the merged lists.
+        """Runs a round without `straggler`, the owner whose short list has kept the page short. Returns the merged lists.
 
-        Returns None if the round fails or is outdated, so that all owners have to be asked again. They then get a new
-        deadline.
+        Returns None if the round fails or the topology changes. The caller then has to ask again, with `straggler` included.
+        After a failure, that next round gets a whole new timeout.
         """
         self._deadline_ms = self._now.now_ms + self._timeout_ms
         try:
@@ -231,7 +240,11 @@ def _without(node: NodeId, needs: list[Need]) -> list[Need]:
 
 
 class _PageReader(NodeProtocol):
-    """Turns the names of the owners into a page, by reading the keys that may have been deleted."""
+    """Builds one page of a scan from the keys that the owners have listed.
+
+    The lists may include deleted keys. So each key is read, unless the owners agree that it exists and the client wants no
+    values.
+    """
 
     def __init__(
         self, shared: SharedState, job: Job, query: _Query, reads: ReadCoordinator, listings: Listings
@@ -251,10 +264,10 @@ class _PageReader(NodeProtocol):
         self._found: list[tuple[bytes, bytes]] = []
 
     def read(self, reads_max: int) -> Page:
-        """Reads the listed keys whose existence is in doubt, at most `reads_max` at once, and returns the page of those that
-        exist.
+        """Reads the listed keys that need a read, in batches, and returns the page of the keys that exist.
 
-        The page ends early when its records reach PAGE_BYTES. Raises the Failure of a read that fails.
+        `reads_max` limits how large the batches grow. The page ends early when its records reach PAGE_BYTES. If a read fails,
+        its Failure is raised.
         """
         count = FIRST_READS
         size = 0
@@ -277,8 +290,9 @@ class _PageReader(NodeProtocol):
         return Page(self._next_cursor(), self._found)
 
     def _next_batch(self, count: int) -> tuple[Names, list[bytes]]:
-        """Removes the next names from the unread ones, of which at most `count` need a read. Returns them, and the keys to
-        read.
+        """Takes the next batch from the listed keys that are not handled yet. At most `count` keys of the batch need a read.
+
+        Returns the whole batch as pairs of cursor and key, and a list of the batch's keys that need a read.
         """
         names = self._unread
         alive = self._alive
@@ -295,9 +309,10 @@ class _PageReader(NodeProtocol):
             self._reads.get(key, level, reads, index, bucket)
 
     def _read_copies(self, keys: list[bytes], reads: _Reads, index: int, error: Failure) -> None:
-        """Reads a key again from the owners' copies, without consensus, after its ordinary read has failed.
+        """Reads `keys[index]` again without Paxos, directly from the owners' copies, after the ordinary read has failed with
+        `error`.
 
-        If the copies may lack the change of a transaction, it passes the failure on instead (R21).
+        If those copies may lack the change of a pending transaction, reports `error` to `reads` instead (R21).
         """
         key = keys[index]
         level = self._query.level
@@ -310,10 +325,10 @@ class _PageReader(NodeProtocol):
             self._reads.get(key, level, reads, index, bucket, ordered=False, raw=True)
 
     def _add_found(self, batch: Names, reads: _Reads) -> None:
-        """Adds those keys of a batch to the page that exist.
+        """Adds the existing keys of a batch to the page. Raises a Failure if one of the batch's reads has failed.
 
-        Raises a Failure if a read has failed. It also does if a key seems absent after a read whose quorum included a
-        fallback node, because the owners that have listed the key may not have been asked.
+        Also raises a Failure if a key seems absent and the reads have used a sloppy quorum. Such a quorum may have left out
+        the owners that have listed the key.
         """
         if reads.failures:
             raise reads.failures.popitem()[1]
@@ -335,9 +350,10 @@ class _PageReader(NodeProtocol):
 
 
 class _Reads(Collector):
-    """Collects the records of some keys. `done` is called when all reads have ended.
+    """Collects the results of a batch of reads for a scan, and calls `done` when all reads have finished.
 
-    If no majority can agree on a linearizable key, `read_copies` reads it at the level of the scan, which promises no more.
+    A read of a linearizable key fails if no majority can agree on the key. `read_copies` then reads that key again without
+    Paxos. That is enough, because a scan does not promise linearizable results.
     """
 
     def __init__(

@@ -32,11 +32,13 @@ ByOwner: TypeAlias = dict[NodeId, dict[bytes, bytes]]  # verdicts, by owner and 
 
 
 def verdict_on(wall_ms: int, record: bytes | None) -> bytes:
-    """Returns an owner's verdict on a record for a scan: "alive" or "dead", followed by the record's checksum, or "unjudged".
+    """Returns an owner's *verdict* on a record, which tells a scan whether the record's key exists. If all owners give the
+    same "alive" or "dead" verdict, the scan need not read the key.
 
-    If all owners give the same verdict, the scan need not read the key. An unjudged key has to be read: an unreadable record
-    (None), an incomplete record of a fallback node, a large collection, or a linearizable key that is not deleted, whose
-    expiry needs agreement (V10). An absent record (b"") gives b"".
+    The verdict is "alive" or "dead" followed by the record's checksum, or else "unjudged". The scan has to read an unjudged
+    key. These records are unjudged: an unreadable record (None), an incomplete record of a fallback node, and a large
+    collection. A linearizable key is unjudged too, unless it is deleted, because the owners must agree on whether it has
+    expired (V10). An absent record (b"") gives b"".
     """
     if not record:
         return _UNJUDGED if record is None else b""
@@ -56,8 +58,8 @@ def verdict_on(wall_ms: int, record: bytes | None) -> bytes:
 
 
 class DeadCopies:
-    """Compares what the owners say about their deleted or expired keys in one page of a scan, because two different dead
-    copies can merge into a live key.
+    """Compares the owners' *dead* records, those of deleted or expired keys, for one page of a scan. Two different dead
+    records of a key can merge into a live one, so the scan has to read such a key.
 
     An owner may *skip* a slot that has only dead records, and send the slot's Merkle root instead of listing them.
     """
@@ -87,15 +89,20 @@ class DeadCopies:
         return bool(self._roots) and not self._roots.keys().isdisjoint(slots)
 
     def slots_in_doubt(self, slot_of: Callable[[bytes], int], end: int) -> list[int]:
-        """Returns the slots before the scan position `end` that one owner has skipped, and in which another owner may have
-        different dead records.
+        """Returns the slots that one owner has skipped, and in which another owner may have different dead records.
+
+        Only slots that begin before the scan cursor `end` are returned.
         """
         named = self._roots.keys() & map(slot_of, self._verdicts) if self._roots else ()
         return sorted(slot for slot in self._differing.union(named) if slot << POSITION_BITS < end)
 
 
 def agreed(names: Names, verdicts: ByOwner, topology: Topology) -> set[bytes]:
-    """Returns the keys that surely exist: all owners that have answered for their slots have the same live record."""
+    """Returns those keys in `names` that surely exist, so that a scan need not read them.
+
+    `verdicts` has, by owner and key, the owner's statement whether the key exists, with the checksum of its record. A key
+    surely exists if all its owners in `verdicts` report the same live record.
+    """
     # hot path
     owner_set = topology.owner_set
     by_set: dict[int, list[bytes]] = defaultdict(list)
@@ -111,8 +118,10 @@ def agreed(names: Names, verdicts: ByOwner, topology: Topology) -> set[bytes]:
 
 
 def _common(columns: Sequence[list[bytes | None]]) -> list[bytes | None]:
-    """Returns for each key the verdict on which all owners agree, or None if they differ. Each column has one owner's
-    verdicts, key by key.
+    """Compares lists of equal length element by element. Returns a list that has the common value where all lists agree, and
+    None elsewhere.
+
+    Each list in `columns` has one owner's statements on whether the scanned keys exist.
     """
     common = columns[0] if columns else []
     for column in columns[1:]:

@@ -44,7 +44,10 @@ CHOICE_MS = 1_000  # for so long, an owner in another data centre stays the near
 
 
 class Prepare(Struct, gc=False):
-    """A Paxos prepare that travels with the request for a lease (R12), until its ballot is used or withdrawn."""
+    """Holds a Paxos prepare that is sent along with the request for a lease on a key, which saves a round trip (R12).
+
+    The lease keeps this object until the promised ballot is used for a proposal or withdrawn.
+    """
 
     key: bytes  # The steps will use this key.
     row_key: bytes
@@ -62,11 +65,15 @@ _Choice: TypeAlias = tuple[Sequence[NodeId], bool, bool, bool]
 
 
 class Lease:
-    """This node's lease of one key or group, which lets it run steps (updates, MULTIs or scripts) there while other nodes
-    wait. It can be acquired again after each release. Only this file changes it.
+    """Represents this node's lease on one key, or on a group of keys such as those with one hash tag. The lease lets this
+    node run *steps* (updates, MULTIs or scripts) on those keys while other nodes wait.
 
-    The lease is held when a majority of the owners has granted it. Each grant carries the checksum of that owner's record, so
-    equal checksums can replace a read of the key.
+    This node chooses a majority of the keys' owners, and asks them one after another for a *grant*. The lease is held when
+    all chosen owners have granted it. Each grant carries the checksum of that owner's record, so equal checksums can replace
+    a read of the key. After the steps have written their result, the lease is *confirmed* if it is known to have lasted until
+    that write was stored.
+
+    A lease can be acquired again after each release. Only code in this file changes its attributes.
     """
 
     # A Struct would take five times as long to set a field.
@@ -101,8 +108,10 @@ class Lease:
     def __init__(
         self, leases: Leases, then: Callable[[Lease, bool], None], me: NodeId, slot: int, row_key: bytes
     ) -> None:
-        """Creates a lease that is not held yet. After each request for the lease, `then` is told whether it was granted. If
-        it was not, the caller has to ask again.
+        """Creates a lease that is not held yet.
+
+        After each attempt to acquire the lease, `then` is called with the lease and with whether the attempt has succeeded.
+        After a failed attempt, the caller has to try again.
         """
         # hot path
         self._leases = leases
@@ -119,7 +128,9 @@ class Lease:
     # -- for the granter on this node
 
     def granted(self, slot: int, row_key: bytes) -> None:
-        """Goes on to the next owner, now that the lease has reached the front of the queue at this node's own granter."""
+        """Receives this node's own grant, for which the lease had to wait behind another leaseholder. Then asks the next
+        chosen owner.
+        """
         self.was_queued = True
         self._leases.go_on(self)
 
@@ -129,15 +140,20 @@ class Lease:
     # -- for its steps
 
     def note_arrival(self) -> None:
-        """Notes that another step has begun to wait for this lease. If another owner has been asked already, the checksum in
-        its grant may be older than a write that the new step has to see. Then the grants no longer replace a read of the key.
+        """Notes that another step has begun to wait for this lease.
+
+        The new step has to see all writes that were acknowledged before it arrived. If another owner has been asked already,
+        the checksum in that owner's grant may be older than such a write. In that case, the grants no longer replace a read
+        of the key.
         """
         if None not in self.told and (self.told or (self.request is not None and self.request.id)):
             self.told += (None,)
 
     def forgo_grants(self) -> bool:
-        """Notes that the steps will run without asking the chosen owners for grants. Returns whether a read-only check, in
-        which those owners only compare checksums, would satisfy the read quorum of the lease's level.
+        """Notes that the steps will run without asking the chosen owners for grants.
+
+        If the steps change nothing, the caller can instead ask those owners to compare checksums with this node. Returns
+        whether such a comparison would satisfy the read quorum of the lease's consistency level.
         """
         is_read = self.is_exact and not self.told
         self.told = (None,)
@@ -146,12 +162,15 @@ class Lease:
 
     @property
     def has_no_grants(self) -> bool:
-        """Returns whether owners were chosen for the lease, but none was asked for a grant, as before a read-only check."""
+        """Returns whether owners were chosen for the lease, but none of them was asked for a grant. That is the case when
+        steps run without grants because they are expected to change nothing.
+        """
         return bool(self.owners) and not self.asked
 
     def reuse(self, now_ms: float) -> None:
-        """Resets a lease that was kept after its last steps, so that further steps can use it. The checksums that came with
-        the grants are discarded, because they are too old to count as a read.
+        """Prepares the lease for further steps, when this node has kept it instead of releasing it.
+
+        Discards the checksums that came with the grants, because they are too old to replace a read.
         """
         self.began_ms = now_ms
         self.told = (None,)
@@ -163,9 +182,10 @@ class Lease:
         self.tries = 0
 
     def compare(self, checksum: bytes | None) -> bool:
-        """Returns whether the other owners have all sent this checksum with their grants, and stores that in
-        `are_records_equal`. Sets `is_doubted` if a checksum is UNKNOWN, which means that the write of an earlier leaseholder
-        may still arrive.
+        """Returns whether the grants of all other owners carried this checksum, and stores the result in `are_records_equal`.
+
+        An owner reports UNKNOWN instead of a checksum if the write of an earlier leaseholder may still arrive. If any
+        checksum is UNKNOWN, the result is False, and `is_doubted` is set.
         """
         # hot path
         told = self.told
@@ -178,8 +198,9 @@ class Lease:
         self.barrier_stamp = stamp
 
     def take_ballot(self) -> bytes:
-        """Returns the ballot that was promised with the grant, or b"" if there is none. The caller takes the ballot over, so
-        releasing the lease no longer withdraws it.
+        """Returns the Paxos ballot that the other owner has promised along with its grant, or b"" if there is none.
+
+        The caller becomes responsible for the ballot, so releasing the lease no longer withdraws it.
         """
         prepare = self.prepare
         self.prepare = None
@@ -194,10 +215,11 @@ class Lease:
     # -- for the fence
 
     def note_acknowledgement(self, owner: NodeId, batch_id: int, term: int) -> None:
-        """Notes that an owner has acknowledged a write. If that owner granted the lease before the write was sent, this
-        decides `is_confirmed`: the lease has lasted if the owner's `term` is still that of the grant.
+        """Notes that `owner` has acknowledged the write with the request id `batch_id`.
 
-        The term is a counter that an owner raises whenever one of its grants to another node ends early.
+        If `owner` is the other node that granted the lease, and the write was sent after the request for the lease, this sets
+        `is_confirmed`. `term` is a counter that an owner raises whenever one of its grants to another node ends without a
+        release. So the lease is confirmed if `term` still has the value that came with the grant.
         """
         # hot path
         if self.is_confirmed is None:
@@ -223,14 +245,18 @@ class Lease:
             then()
 
     def is_safe(self) -> bool:
-        """Returns whether the lease is known to have lasted until the write was stored, so that no owner has to be asked to
-        confirm that (fence.py).
+        """Returns whether the lease is already known to have lasted until its steps' write was stored. If not, the owners
+        have to be asked to confirm the lease (fence.py).
         """
         return (self.is_confirmed or len(self.owners) == 1) and not self.has_lapsed
 
 
 class _Request(Request):
-    """Collects the requests for leases, the releases and the settled steps that go to one owner at the end of a turn."""
+    """Collects what this node sends to one owner at the end of the current iteration of the event loop.
+
+    That includes requests for leases, releases of leases, and notices that the changes of a Paxos ballot are stored on a
+    majority.
+    """
 
     __slots__ = ("id", "peer", "prepares", "released", "settled", "slots", "started_ms", "withdrawn")
 
@@ -249,13 +275,17 @@ class _Request(Request):
         return list(self.slots)
 
     def answer(self, link: Link, message: Answer) -> None:
-        """Ignores the answer. Grants go to `Leases.receive`, because they also come after the request has ended."""
+        """Ignores the owner's answer, because `Leases.receive` handles all grants of leases. A grant may come long after the
+        first answer, when this object is no longer tracked.
+        """
         return
 
 
 def _fewest(me: NodeId, others: list[NodeId], are_enough: Callable[[Collection[NodeId]], bool]) -> list[NodeId]:
-    """Returns a smallest list of owners that satisfies `are_enough`, or an empty list if all of them together do not. The
-    list begins with this node, and prefers the owners that come first in `others`.
+    """Returns a list of owners that satisfies `are_enough` and has no needless owner. Returns an empty list if even all
+    owners together are not enough.
+
+    The list begins with `me`. The further owners come from `others`, where earlier ones are preferred.
     """
     chosen = [me]
     for owner in others:
@@ -272,8 +302,12 @@ def _fewest(me: NodeId, others: list[NodeId], are_enough: Callable[[Collection[N
 class Leases(NodeProtocol):
     """Acquires, renews and releases the leases of this node.
 
-    A lease lets one node at a time update a key or a group of keys. The node asks a majority of the owners for it, one after
-    another. A lease is *pending* until all of those have granted it.
+    A lease lets one node at a time update a key or a group of keys. This node asks a majority of the owners, one after
+    another, to *grant* the lease. A lease is *pending* until all of those have granted it. An owner queues the request while
+    another node holds the lease.
+
+    Messages to each owner are collected, and sent at the end of the *turn*, which is one iteration of the event loop. A
+    request may carry a Paxos prepare, to save a round trip. A *level* is a consistency level, which sets R and W.
     """
 
     def __init__(self, shared: SharedState, granter: Granter) -> None:
@@ -298,10 +332,11 @@ class Leases(NodeProtocol):
         self._turn.on(turn_end.LEASES, self.seal)
 
     def acquire(self, lease: Lease, level: Level, only_chooses: bool = False, prepare: Prepare | None = None) -> None:
-        """Asks a majority of the owners for the lease. `lease.then` gets the answer, now or in a later turn.
+        """Asks a majority of the owners for the lease. Calls `lease.then` with the outcome, now or in a later turn.
 
-        With `only_chooses`, it only picks the owners, asks none, and does not call `lease.then`. A `prepare` travels with the
-        request if the cluster and the level allow that.
+        If the level reads less than a majority, or no majority is up, no owner is asked, and the lease counts as held without
+        grants. With `only_chooses`, this method only picks the owners. It then asks nobody, and does not call `lease.then`.
+        `prepare` is sent with the request if the cluster and the level allow that.
         """
         # hot path
         topology = self._topology
@@ -328,11 +363,11 @@ class Leases(NodeProtocol):
     def voters(
         self, number: int, level: Level, avoided: Mapping[NodeId, int], unable: Container[NodeId]
     ) -> tuple[NodeId, ...]:
-        """Returns the other owners that a transaction should ask, so that with this node they are a majority and reach R and
-        W (R17). Raises QuorumNotReached if too few are up.
+        """Returns the other owners whose votes a transaction should ask for (R17). Together with this node, they form a
+        majority and satisfy R and W. Raises QuorumNotReached if too few owners are up.
 
-        `number` is the number of the set of owners. Owners with a higher count in `avoided` come last, and those in `unable`
-        are left out.
+        `number` identifies the set of owners in the topology. `avoided` gives owners a penalty, and those with a lower
+        penalty are preferred. Owners in `unable` are never chosen.
         """
         # hot path
         if self._checked_ms != self._now.now_ms or self._checked_epoch != self._topology.epoch:
@@ -376,10 +411,14 @@ class Leases(NodeProtocol):
             self._choices = {}
 
     def _choose(self, number: int, level: Level, is_lease: bool = True) -> _Choice:
-        """Chooses the owners to ask for leases at this level, among the set of owners with this `number`.
+        """Chooses which owners to ask for leases at this level. `number` identifies the set of owners in the topology.
 
-        It chooses none if the level reads less than a majority, or if no majority is up. The choice is cached, except in the
-        second case.
+        Returns the chosen owners and three booleans. The first says whether the checksums in their grants can replace a read.
+        The second says whether the level both reads and writes a majority. The third says whether a Paxos prepare may be sent
+        with the request.
+
+        No owner is chosen if the level reads less than a majority, or if no majority is up. The result is cached, unless no
+        majority is up.
         """
         replicas = self._topology.in_scope(number, level.read_scope)
         need = replicas.needed(level.r)
@@ -425,7 +464,10 @@ class Leases(NodeProtocol):
         lease.then(lease, True)
 
     def _new_request(self, owner: NodeId) -> _Request:
-        """Opens and returns a new request to an owner. A request that is still open for that owner is full, and is sent first."""
+        """Starts and returns a new message to an owner, which collects requests and releases until the end of the turn.
+
+        If this turn already has a message for that owner, that message is full, and is sent first.
+        """
         if owner in self.open:
             self._send(self.open[owner])
         request = self.open[owner] = _Request(owner)
@@ -433,8 +475,10 @@ class Leases(NodeProtocol):
         return request
 
     def release(self, lease: Lease, written: bytes = b"") -> None:
-        """Releases a lease at all owners that were asked for it, and withdraws a ballot that was not used. `written` is the
-        checksum of the record that this node has written to W owners under the lease, or b"".
+        """Releases a lease at all owners that were asked for it. If a Paxos prepare was sent with the request and its ballot
+        was not used, withdraws the ballot.
+
+        `written` is the checksum of the record that this node has written to W owners under the lease, or b"".
         """
         # hot path
         asked = lease.asked
@@ -462,8 +506,10 @@ class Leases(NodeProtocol):
                 request.released[row_key] = written
 
     def tell_settled(self, step: SettledStep, owners: Sequence[NodeId]) -> None:
-        """Queues a notice for the other `owners` that the Paxos ballot in `step` is settled, so that they can drop its
-        pending changes. The notice is sent just before the releases of this turn.
+        """Queues a notice for the other `owners` that a majority has stored the changes of the Paxos ballot in `step`. Those
+        owners can then drop the proposal that they have accepted.
+
+        The notice is sent just before the releases of this turn.
         """
         # hot path
         for owner in owners:
@@ -489,8 +535,10 @@ class Leases(NodeProtocol):
             self._send(request)
 
     def _send(self, request: _Request) -> None:
-        """Sends an owner the settled steps, the releases and the requests for leases that were collected for it. A frame that
-        cannot be sent counts as lost, so the owner is later given up as silent.
+        """Sends an owner what `request` has collected: notices of finished Paxos ballots, releases, and requests for leases.
+
+        A message that cannot be sent is treated as lost in the network. Its requests for leases then time out, and are made
+        again.
         """
         peers = self._peers
         link = self._peers.links.get(request.peer)
@@ -528,8 +576,11 @@ class Leases(NodeProtocol):
         return AcquireLease(*head, ballot, compared, request.withdrawn, synced, receipts)
 
     def receive(self, link: Link, message: Granted) -> None:
-        """Handles an owner's answer: notes the checksum and any promise for each granted lease, and asks that lease's next
-        owner. If the owner lacked the current topology, it is sent the topology, and the leases are asked for again.
+        """Handles an owner's answer to a request for leases. For each granted lease, it notes the checksum of the owner's
+        record and any Paxos promise, and then asks the next chosen owner.
+
+        If the owner has refused because its topology is outdated, the owner is sent the current topology, and the leases are
+        asked for again.
         """
         # hot path
         self._peers.answered(link.peer, message.id)
@@ -563,8 +614,11 @@ class Leases(NodeProtocol):
             )
 
     def paused(self) -> None:
-        """Marks the pending leases as lapsed that were not renewed for a request timeout, after this process was paused.
-        Their grants have expired at the owners, so a write under them would get an unknown outcome.
+        """Handles the end of a pause of this process. Sets `has_lapsed` on each pending lease that has not been renewed for
+        longer than the request timeout.
+
+        The owners have let the grants of such a lease expire. So a client could not be told whether a write under that lease
+        has succeeded.
         """
         for lease in self._wanted.values():
             lease.has_lapsed |= self._now.now_ms - lease.renewed_ms > self._timeout_ms
@@ -578,8 +632,10 @@ class Leases(NodeProtocol):
         self._begin_again([each for each in leases if change.ended or changed[each.slot] > each.epoch])
 
     def _check_owner(self, request: _Request) -> float:
-        """Gives up the leases of a request whose owner has been silent for too long, so that they are asked for again. The
-        allowed time doubles with each try of a lease. Returns when to check the request next, or infinity.
+        """Cancels the pending leases in `request` if the asked owner has been silent for too long, so that they are asked for
+        again. Returns when to check the request next, or infinity.
+
+        The silence that a lease tolerates doubles each time that the lease is cancelled in this way.
         """
         now_ms = self._now.now_ms
         hedge_ms = self._hedge_ms([request.peer])
@@ -596,12 +652,14 @@ class Leases(NodeProtocol):
         return now_ms + min(self._timeout_ms, hedge_ms * (1 << min(each.tries for each in leases)) - silent_ms)
 
     def _renew_old(self) -> float:
-        """Renews or restarts the leases that have been pending for half a request timeout, before their first grants expire.
-        Returns when to run next, or infinity.
+        """Renews or restarts each lease that has been pending for half a request timeout, before the grants that it already
+        has expire. Returns the time at which to call it again, or infinity.
 
-        A lease that waits in an owner's queue is asked for again, and keeps its place. A lease that has lost a grant, or
-        whose owner is silent, begins anew. If this node is slow (B3), it waits longer before it does either, but only for a
-        lease that no other node has granted yet.
+        A lease that waits in an owner's queue is renewed, and keeps its place there. A lease is restarted if it has lost a
+        grant, or if the asked owner is silent.
+
+        An overloaded node lengthens its own timeouts (B3). The longer timeout applies here only to a lease that no other node
+        has granted yet, because other nodes do not wait longer.
         """
         now_ms = self._now.now_ms
         half_ms = self._config.request_timeout_ms / 2
@@ -626,11 +684,11 @@ class Leases(NodeProtocol):
         return due_ms if self._wanted else inf
 
     def _ask_again(self, lease: Lease) -> None:
-        """Repeats the request to the owner that a lease waits for, whose grant may have been lost, and renews the earlier
-        grants. The lease keeps its position in the owner's queue.
+        """Repeats the request to the owner that a pending lease waits for, in case that owner's grant was lost. The lease
+        keeps its place in that owner's queue. Also renews the grants that the lease already has.
 
-        The awaited owner gets no renewal, because it may still have a grant from before this node's restart, which has to
-        end.
+        The awaited owner gets no renewal. It may still hold a grant from before this node's restart, and a renewal would keep
+        that old grant from expiring.
         """
         lease.asked -= lease.request is not None
         self.renew(lease)
@@ -657,7 +715,7 @@ class Leases(NodeProtocol):
         return self._now.now_ms - max(request.started_ms, self._heard_ms.get(request.peer, 0.0))
 
     def _begin_again(self, leases: list[Lease]) -> None:
-        """Releases these pending leases, and tells each one's `then` that it was not granted."""
+        """Releases these pending leases, and calls `lease.then(lease, False)` for each, so that its user can ask for it again."""
         self._choices = {}
         for lease in leases:
             del self._wanted[lease.row_key]

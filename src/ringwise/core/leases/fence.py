@@ -29,7 +29,9 @@ Then: TypeAlias = Callable[[Failure | None], None]
 
 
 class _Write(NamedTuple):
-    """A write that W owners have."""
+    """Holds a write that W owners have stored, while this node waits to learn whether its lease on the key has lasted that
+    long.
+    """
 
     lease: Lease
     checksum: bytes
@@ -38,10 +40,11 @@ class _Write(NamedTuple):
 
 
 class Fences(NodeProtocol):
-    """Finds out whether the leases of this node have outlasted their writes.
+    """Checks whether this node still held its lease on a key when its write under that lease was stored (R11).
 
-    This check is the *fence* of a key (R11). A lease that has ended early may have let another node update the key at the
-    same time, so the client must not be told that the write has succeeded.
+    A lease lets one node at a time update a key, and is granted by a majority of the key's owners. If the lease was lost
+    early, another node may have updated the key at the same time. The client must then not be told that the write has
+    succeeded.
     """
 
     def __init__(self, shared: SharedState, polls: Polls, local: Granter) -> None:
@@ -52,8 +55,10 @@ class Fences(NodeProtocol):
         self._deadlines = self._timers.watch(self._awaiting, self._config.hedge_ms, self._check_granter)
 
     def check(self, lease: Lease, checksum: bytes, then: Then) -> None:
-        """Finds out whether the lease has lasted until W owners stored the write with this checksum. `then` is called now or
-        later, with None if it has, and otherwise with the failure for the client.
+        """Finds out whether the lease has lasted until W owners stored the write with this checksum.
+
+        Calls `then`, now or later. The argument is None if the lease has lasted, and otherwise the Failure to report to the
+        client.
         """
         # hot path
         if lease.is_safe():
@@ -66,8 +71,11 @@ class Fences(NodeProtocol):
             _Question(self._polls, lease, self._local, checksum, then)
 
     def _check_granter(self, write: _Write) -> float:
-        """Stops waiting for the owner that granted the lease if its acknowledgement is overdue, so that the other owners are
-        asked instead. Returns when to check next, or infinity.
+        """Checks whether the owner that granted the lease is overdue with its acknowledgement of the write. Returns when to
+        check next, or infinity.
+
+        That acknowledgement would show whether the lease has lasted. If it is overdue, this node stops waiting, and asks the
+        owners directly.
         """
         if self._now.now_ms < (due_ms := write.stored_ms + self._hedge_ms(write.lease.owners)):
             return due_ms
@@ -80,7 +88,7 @@ class Fences(NodeProtocol):
 
 
 class _Question(Poll):
-    """Asks the owners to confirm that a lease has lasted through one write."""
+    """Asks the owners of a key to confirm that this node's lease on the key has lasted until its write was stored."""
 
     def __init__(self, polls: Polls, lease: Lease, local: Granter, checksum: bytes, then: Then) -> None:
         super().__init__(polls, lease.slot, lease.level)

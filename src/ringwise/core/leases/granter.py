@@ -46,7 +46,9 @@ BULK_ID = 2**63
 
 
 class Votes(Protocol):
-    """What the granter needs of this node's Paxos acceptor (consensus/acceptor.py)."""
+    """Declares the methods of this node's Paxos acceptor that `Granter` calls when it grants leases on keys
+    (consensus/acceptor.py).
+    """
 
     def new_ballot(self) -> bytes: ...
     def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, row_key: bytes, is_synced: bool) -> bool: ...
@@ -55,7 +57,10 @@ class Votes(Protocol):
 
 
 class Asker(Protocol):
-    """A coordinator's request for leases, from this node or from another one."""
+    """Stands for a coordinator's request to an owner for leases on keys. The coordinator may be this node or another one.
+
+    A lease lets one node at a time update a key. While another node holds the lease, the asker waits in the key's queue.
+    """
 
     peer: NodeId
     id: int
@@ -65,7 +70,7 @@ class Asker(Protocol):
         """Tells the asker that it has reached the front of the key's queue, and holds the lease now."""
 
     def lapse(self) -> None:
-        """Tells the asker that one of its grants has ended without a release."""
+        """Tells the asker that it has lost one of its leases without releasing it, as by a timeout."""
 
 
 @dataclass(eq=False, slots=True)
@@ -90,11 +95,15 @@ class _Remote:
 
 
 class Granter(NodeProtocol):
-    """Grants the leases of the keys that this node owns, and queues the coordinators that wait for them.
+    """Grants the leases of the keys that this node owns, and queues the coordinators (*askers*) that wait for them.
 
-    A lease lets one node at a time update a key or a group of keys. A plain SET needs no lease, so the granter also remembers
-    the SETs that arrive while their key is leased. The granter's *term* is a counter that rises whenever a grant to another
-    node ends without a release.
+    A lease lets one node at a time update a key or a *group*, such as the keys with one hash tag. A lease's *name* is the row
+    key of that key or group. A transaction over several groups holds its leases through a *participant*, which acts for it on
+    this node.
+
+    A plain SET needs no lease, so the granter also remembers the SETs that arrive while their key is leased. The granter's
+    *term* is a counter that rises whenever a grant to another node ends without a release. Grants and acknowledgements of
+    writes carry the term, so two equal terms show a leaseholder that its lease has lasted.
     """
 
     votes: Votes
@@ -139,7 +148,7 @@ class Granter(NodeProtocol):
                 self._sets[row_key] = record, self._now.now_ms, leaseholder[0]
 
     def note_set_elsewhere(self, row_key: bytes, record: bytes) -> None:
-        """Remembers a plain SET that another owner has reported in its vote, unless a later SET of the key is remembered."""
+        """Remembers a plain SET that another owner has reported in a Paxos reply, unless a later SET of the key is remembered."""
         if (known := self._sets.get(row_key)) is None or max_stamp(known[0]) <= max_stamp(record):
             self._sets.pop(row_key, None)
             self._sets[row_key] = record, self._now.now_ms, None
@@ -171,8 +180,11 @@ class Granter(NodeProtocol):
         self.after_leaseholder(row_key, lambda: then() if name == self._lapsing else None)
 
     def when_wanted(self, peer: NodeId, slot: int, name: bytes, then: Callable[[], None]) -> None:
-        """Calls `then` as soon as somebody else wants the lease of a grouped bucket that `peer` keeps between its steps
-        (R12). It calls at once if somebody waits already, or if `peer` does not hold the lease.
+        """Calls `then` as soon as somebody other than `peer` wants the lease `name`. Calls it at once if somebody is waiting
+        already, or if `peer` does not hold the lease.
+
+        This is for a bucket whose keys all form one group, in `slot`. A node keeps the lease of such a bucket between its
+        updates, until the lease is wanted (R12).
         """
         if self.may_keep(peer, name):
             self._kept[slot] = then
@@ -189,7 +201,9 @@ class Granter(NodeProtocol):
         )
 
     def _want(self, slot: int) -> None:
-        """Tells the node that keeps the lease of the grouped bucket in this slot, if any, that the lease is wanted."""
+        """Reports that somebody wants a lease in this slot, by calling the callback that `when_wanted` has registered for the
+        slot, if any.
+        """
         if slot in self._kept:
             self._kept.pop(slot)()
 
@@ -201,10 +215,13 @@ class Granter(NodeProtocol):
         return any(asker.epoch < changed[slot] for asker, slot, _ in self._leaseholders.values())
 
     def checksum(self, row_key: bytes, record: bytes | None) -> bytes | None:
-        """Returns what a grant reports about this node's `record` of a key, which is usually the record's checksum.
+        """Returns the value that a grant carries to describe this node's `record` of a key. That is usually the record's
+        checksum.
 
-        It is UNKNOWN if the record may lack the last update, and None if the record is not in memory. IS_LINEARIZABLE,
-        IN_GROUP and EVICTED tell the leaseholder that an ordinary update will not do.
+        The value is None if the record is not in memory, and UNKNOWN if the record may lack the last update. Three further
+        values tell the leaseholder that it cannot simply update the key. IS_LINEARIZABLE means that the key needs Paxos.
+        IN_GROUP means that a Paxos round may be unfinished on the group of this name. EVICTED means that this node has
+        evicted the record, and another owner has missed its last write.
         """
         if record and is_linearizable(record):
             return IS_LINEARIZABLE
@@ -218,8 +235,11 @@ class Granter(NodeProtocol):
         return UNKNOWN if row_key in self._doubted else record[CHECKSUM]
 
     def acquire(self, asker: Asker, slot: int, row_key: bytes) -> bool:
-        """Grants the lease of a key to the asker if it is free, and returns whether it did. Otherwise the asker joins the
-        key's queue. A node's newer request replaces its own grant, and an older one is ignored.
+        """Grants the lease of a key to the asker if the lease is free, and returns whether it was granted. If another node or
+        a transaction holds the lease, the asker joins the key's queue.
+
+        If the asker's own node holds the lease through an earlier request, the asker takes the lease over. If that node holds
+        it through a later request, the asker is ignored.
         """
         # hot path
         if row_key in self._leaseholders:
@@ -237,11 +257,11 @@ class Granter(NodeProtocol):
         return True
 
     def release(self, peer: NodeId, upto: int, row_key: bytes, written: bytes) -> None:
-        """Ends the lease that `peer` holds on a key, or removes `peer` from the key's queue, if the id of its request is at
-        most `upto`.
+        """Ends the lease that `peer` holds on a key, or removes `peer` from the key's queue. Does nothing if `peer` has asked
+        for the lease with a request id above `upto`.
 
-        `written` is the checksum of the record that `peer` has written, or b"". If this node's record differs, later grants
-        report the key as UNKNOWN, because the write may still be on its way.
+        `written` is the checksum of the record that `peer` has written, or b"". If this node's record differs, that write may
+        still be on its way. Later grants then carry UNKNOWN in place of the checksum of this node's record.
         """
         # hot path
         leaseholder = self._leaseholders.get(row_key)
@@ -309,9 +329,11 @@ class Granter(NodeProtocol):
             asker.granted(slot, row_key)
 
     def receive(self, link: Link, message: AcquireLease) -> None:
-        """Handles a coordinator's releases and requests for leases, and answers with the leases that were free.
+        """Handles a coordinator's releases and requests for leases, and answers at once with grants of the leases that are
+        free.
 
-        The others are granted later. The answer never waits for them, so that contention does not look like a slow peer.
+        The other leases are granted by later messages. The answer does not wait for them, so that the coordinator does not
+        mistake contention for a slow peer.
         """
         # hot path
         if message.stamp > self._clock.last:
@@ -350,8 +372,11 @@ class Granter(NodeProtocol):
         self._grant(asker, Granted(message.id, checksums, refused, self._clock.last, self.term, {}))
 
     def _grant(self, asker: _Remote, grants: Granted) -> None:
-        """Sends grants to another node, with the Paxos promises that it has asked for and that this owner can give at once. A
-        promise is sent only when the log has it, and for a linearizable step when the disk has it.
+        """Sends `grants` to another node. If that node has sent Paxos prepares with its request, adds the promises that this
+        owner can give at once.
+
+        A promise is sent only after it is written to the commit log. For a linearizable operation, the log must also be
+        synced to disk first.
         """
         # hot path
         synced: Granted | None = None  # the other grants do not wait for the disk
@@ -388,7 +413,9 @@ class Granter(NodeProtocol):
         self._peers.post(link, encode(structs.replace(grants, promised={}) if self._store.failed else grants))
 
     def tell(self, asker: _Remote, slot: int, row_key: bytes) -> None:
-        """Queues a grant for another node. It is sent at the end of the turn, or once the key's record is in memory (B4)."""
+        """Queues a grant for another node. The grant is sent at the end of this iteration of the event loop. If the key's
+        record is only on disk, the grant waits until the record is loaded (B4).
+        """
         self._untold.setdefault(asker, {})[row_key] = slot
         self._turn.asked |= turn_end.GRANTS
 
@@ -407,9 +434,10 @@ class Granter(NodeProtocol):
                 self._tell_now(asker, checksums)
 
     def _tell_now(self, asker: _Remote, checksums: dict[bytes, bytes], _error: object = None) -> None:
-        """Sends grants with these checksums. If one of the leases has ended meanwhile, the message has the term 0, which
-        never equals the term in the acknowledgement of a write. So the asker cannot conclude from an acknowledgement that its
-        leases have lasted.
+        """Sends the asker grants for the row keys in `checksums`, each with the checksum of this node's record.
+
+        If the asker has lost one of these leases meanwhile, the message carries the term 0. No acknowledgement of a write has
+        that term, so the asker cannot wrongly conclude that its leases have lasted.
         """
         holds_all = all(
             row_key in self._leaseholders and self._leaseholders[row_key][0] is asker for row_key in checksums
@@ -428,10 +456,12 @@ class Granter(NodeProtocol):
         return not has_lapsed
 
     def confirm_lease(self, peer: NodeId, question: ConfirmLease) -> bool:
-        """Returns whether this owner can confirm that no other update of the key succeeds without seeing the write of `peer`.
+        """Returns whether this owner can confirm the write that `peer` has made under a lease. A confirmation promises that
+        no other update of the key succeeds without seeing that write.
 
-        It can if `peer` still holds the lease, which is then renewed. It also can if it has exactly the written record. Then
-        it ends the lease of any other leaseholder, which may have read before the write.
+        This owner confirms if `peer` still holds the lease, and then renews the lease. It also confirms if its own record is
+        exactly the written one. In that case, it ends the lease of any other leaseholder, because that leaseholder may have
+        read the key before the write.
         """
         if self.renew(peer, question.row_key):
             return True
@@ -443,14 +473,18 @@ class Granter(NodeProtocol):
         return True
 
     def answer_confirmation(self, link: Link, message: ConfirmLease) -> None:
-        """Answers a request to confirm a lease. A request that names no write only renews the lease, and gets no answer."""
+        """Answers a coordinator that asks whether its lease has lasted until its write was stored. A message without the
+        checksum of a write only renews the lease, and gets no answer.
+        """
         if message.written:
             self._peers.post(link, encode(ConfirmReply(message.id, self.confirm_lease(link.peer, message))))
         else:
             self.renew(link.peer, message.row_key)
 
     def note_lapse(self, asker: _Remote) -> None:
-        """Notes that another node has lost a grant. It raises the term, so that no acknowledgement confirms an earlier grant."""
+        """Notes that another node has lost a grant without releasing it. Raises the term, so that later acknowledgements of
+        writes no longer show that any earlier grant has lasted.
+        """
         self.term += 1
         last = self._lapsed.get(asker.peer)
         if last is None or last.link is not asker.link or last.id < asker.id:
@@ -462,10 +496,10 @@ class Granter(NodeProtocol):
         self._end_early([item for item in self._leaseholders.items() if item[1][0].peer == peer])
 
     def _expire(self) -> float:
-        """Ends the leases that were not renewed for a request timeout. It also forgets, after the same time, that a key was
-        in doubt or has had a plain SET. Returns when the next of these entries expires.
+        """Ends the leases that were not renewed within the request timeout. Returns the time at which to call it again.
 
-        All entries have the same timeout. So a new entry never expires before the timer that is already set.
+        After the same timeout, it forgets remembered plain SETs, and stops expecting the writes of former leaseholders. Since
+        the timeout is always the same, nothing that is added later expires before the returned time.
         """
         late_ms = self._now.now_ms - self._timeout_ms
         if self._leaseholders:
@@ -489,18 +523,22 @@ class Granter(NodeProtocol):
         return min(times_ms) + self._timeout_ms
 
     def _renewed_ms(self, name: bytes) -> float:
-        """Returns the time from which the timeout of a lease counts, which is normally that of its last renewal.
+        """Returns the time from which the timeout of a lease counts, which is normally the time of its last renewal.
 
-        A mutex (mutex.py) also counts as renewed while a long-running step keeps its slot busy, because its holder may be
-        waiting for that step (B6). The lease of a key does not, because the long-running step may be waiting for that lease.
+        A *mutex* is a lease on a name that no key has, by which commands such as RENAME exclude each other (mutex.py). A
+        mutex also counts as renewed while a long script or transaction runs in its slot, because the mutex's holder may be
+        waiting for that work (B6). The lease of a key gets no such extension, because the long work may itself be waiting for
+        that lease.
         """
         _, slot, at_ms = self._leaseholders[name]
         is_mutex = len(name) > KEY_AT and not key_of(name)
         return self._long_steps.since_ms(slot, at_ms) if is_mutex else at_ms
 
     def _end_early(self, held: list[tuple[bytes, tuple[Asker, int, float]]]) -> None:
-        """Ends these leases without a release, and tells their holders. Later grants report the checksums of those keys as
-        UNKNOWN, because the write of a former holder may still arrive.
+        """Ends these leases without a release, and tells their holders.
+
+        The write of a former holder may still arrive, so later grants of those keys carry UNKNOWN in place of a checksum.
+        That does not apply if the holder was a transaction, which writes only what Paxos has chosen.
         """
         for row_key, leaseholder in held:
             if self._leaseholders.get(row_key) is leaseholder:
