@@ -64,8 +64,8 @@ _decode_changes = msgpack.Decoder(list[Change]).decode
 
 
 def is_replaced(role: str, record: bytes, wall_ms: int) -> bool:
-    """Returns whether the record's collection of the content type `role` has ended as a whole, by a DEL or by a value of
-    another type.
+    """Returns whether a collection was deleted as a whole, or replaced by a value of another type. `record` is the stored
+    state of its key, and `role` is the content type of its members.
     """
     if (shown := versions.visible_version(record, wall_ms)) is not None:
         return shown.content_type != role
@@ -73,8 +73,8 @@ def is_replaced(role: str, record: bytes, wall_ms: int) -> bool:
 
 
 def _lookup(role: str, record: bytes, wall_ms: int) -> _Lookup:
-    """Returns a function that gives what the record shows for a member's name, or None if the member is absent. Its results
-    are equal for a collection and its copy.
+    """Returns a function that looks up a member of the collection in `record` by name. That function returns what a client
+    sees of the member, or None if the member is absent. It returns equal results for a collection and a copy of it.
     """
     if role == MEMBER:
         members = versions.members_in(record, wall_ms).by_name
@@ -112,8 +112,8 @@ def _row_at(rows: Elements, name: bytes) -> Sibling | None:
 
 
 def changes_between(role: str, earlier: bytes, later: bytes, wall_ms: int) -> Iterator[Change]:
-    """Yields a Change for each member that differs between two states of a collection, and nothing if the collection was
-    replaced as a whole. It reads pages, so it runs in a worker.
+    """Yields a Change for each member that differs between two states of a collection. Yields nothing if the collection was
+    deleted or replaced as a whole. It may read from the disk, so a worker thread has to call it.
     """
     if is_replaced(role, earlier, wall_ms) or is_replaced(role, later, wall_ms):
         return
@@ -125,16 +125,21 @@ def changes_between(role: str, earlier: bytes, later: bytes, wall_ms: int) -> It
 
 
 def takes_away(role: str, change: Change) -> bool:
-    """Returns whether a change removes a member, or records what the consumer groups of a stream have delivered."""
+    """Returns whether a change removes a member of a collection, or updates a stream's consumer groups, consumers or pending
+    entries.
+    """
     return change.after is None or (role == STREAM.entry and change.after.value < stream_rows.ENTRIES)
 
 
 def leave(working_copy: WorkingCopy, role: bytes, context: bytes) -> tuple[bytes, bool] | None:
-    """Deletes from the source of a large RENAME the versions that `context` has seen. If members have been incremented since,
-    it deletes all versions.
+    """Deletes the source key of a RENAME, after its large collection was copied to the target key.
 
-    Returns a record with the changes that `context` has not seen, and whether those changes were deleted too. Returns None,
-    and does nothing, if the changes are too many.
+    It deletes only the copied versions, which the causal `context` names. But if a client has incremented a member since the
+    copy was made, it deletes all versions.
+
+    Returns a record with the changes made since the copy, and whether those changes were deleted too. That record is b"" if
+    the collection was deleted or replaced meanwhile. Returns None, and deletes nothing, if the changes are too many to be
+    listed.
     """
     record = working_copy.record
     if is_replaced(role.decode(), record, working_copy.wall_ms):
@@ -151,10 +156,13 @@ def leave(working_copy: WorkingCopy, role: bytes, context: bytes) -> tuple[bytes
 
 
 def put_changes(working_copy: WorkingCopy, bytes_max: int, content_type: bytes, expiry_ms: int, packed: bytes) -> None:
-    """Applies to the target of a RENAME the `packed` changes that its source has had since the copy. A member that a client
-    has changed at the target stays, except that increments add up.
+    """Applies to the target key of a RENAME the changes that clients have made to the source key since it was copied.
+    `packed` is a list of `Change`, encoded with msgpack.
 
-    `expiry_ms` is the key's expiry, which is set again if the key has lost it by being empty for a moment.
+    If a client has changed the same member at the target, the target's value stays. Only increments of both keys add up.
+    Nothing happens if the target's collection has expired, or was deleted or replaced as a whole.
+
+    A collection loses its expiry when it becomes empty. So a target that was empty gets the expiry `expiry_ms` again.
     """
     role = content_type.decode()
     changes = _decode_changes(packed)
@@ -207,8 +215,9 @@ def _put_rows(
 
 
 def _add_difference(working_copy: WorkingCopy, bytes_max: int, kind: Kind, change: Change) -> None:
-    """Adds the amount by which a member has changed at the source of a RENAME to that member at the target, if a client has
-    incremented the member at the target.
+    """Carries an increment over from the source key of a RENAME to the target key. `change` has a member's numbers at the
+    source, before and after. Their difference is added to the same member at the target, but only if a client has incremented
+    it there.
     """
     name, before, after = change
     if after is None or not maps.fields_of(kind, working_copy).of(name).counted:

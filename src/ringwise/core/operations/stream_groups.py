@@ -38,7 +38,9 @@ Delivered: TypeAlias = list[bytes]  # the values of entries; one that was delete
 
 
 class Counts(NamedTuple):
-    """The figures of a stream from which follows how many entries a consumer group has read, unless deletions hide that."""
+    """A stream's metadata (`head`), length and first id. They tell how many entries a consumer group has read, unless entries
+    were deleted from the middle of the stream.
+    """
 
     head: Head
     length: int
@@ -61,8 +63,8 @@ class Counts(NamedTuple):
         return max(UNKNOWN, head.added - self.length + (id_ == self.first))
 
     def read_with(self, read: int, last: Id, id_: Id) -> int:
-        """Returns how many entries a group has read once it moves from the entry `last` on to the next entry `id_`, or
-        UNKNOWN. `read` is its count so far.
+        """Returns a consumer group's number of read entries after it reads one more, or UNKNOWN if that cannot be told. So
+        far, the group has read `read` entries, up to the id `last`. `id_` is the id of the next entry.
         """
         if read != UNKNOWN and last >= self.first and not self.has_gap_from(last):
             return min(read + 1, COUNT_MAX)
@@ -80,7 +82,7 @@ class Counts(NamedTuple):
 
 
 class _Visit:
-    """Collects the changes that one command of a consumer makes to its group, and writes them in `end`."""
+    """Collects the changes that one command of a stream's consumer makes to its consumer group, and writes them in `end`."""
 
     def __init__(self, working_copy: WorkingCopy, stream: Stream, group: Group, consumer: bytes) -> None:
         self.working_copy = working_copy
@@ -105,14 +107,19 @@ class _Visit:
         self._pending[id_] = self._changed[self._section + id_] = None
 
     def advance(self, id_: Id, read: int) -> None:
-        """Notes that the group has delivered all entries up to this id, and has `read` so many in all."""
+        """Notes that the consumer group has delivered all entries up to this id. `read` is the group's new total of read
+        entries.
+        """
         ahead = [each for each in self.group.cursors if each.id > id_]
         value = Group(self.group.name, read, [cursor_at(self.working_copy, self.stream.epoch(), id_), *ahead]).value()
         self._changed[value[NAME]] = value
 
     def end(self, bytes_max: int) -> None:
-        """Writes the collected changes, and the time at which the consumer was last seen. Without changes, it writes that
-        time only once in SEEN_STEP_MS. The record may exceed `bytes_max` by half, so that a full stream can still be read.
+        """Writes the collected changes, and the time at which the consumer was last seen. If there are no changes, it writes
+        that time at most once every SEEN_STEP_MS.
+
+        These writes may grow the stream to 1.5 times its size limit `bytes_max`, so that consumers can still read a full
+        stream.
         """
         stream = self.stream
         now_ms = self.working_copy.now_ms
@@ -134,8 +141,11 @@ def _rows_of(stream: Stream, group: bytes) -> list[Sibling]:
 
 
 def group_set(working_copy: WorkingCopy, bytes_max: int, stream: Stream, name: bytes, last: Id, read: int) -> None:
-    """Creates a consumer group, or moves an existing one, so that `last` is its last delivered id. A new group replaces what
-    a partition may have left of an earlier group with that name.
+    """Creates a consumer group, or updates an existing one, with `last` as its last delivered id and `read` as its number of
+    read entries.
+
+    A network partition may have left consumers or pending entries of a destroyed group with the same name. Creating the group
+    deletes them.
     """
     old = stream.row(rows.group_name(name))
     head = stream.head()
@@ -226,8 +236,11 @@ class Claim(NamedTuple):
 
 
 def _claim(visit: _Visit, claim: Claim, id_: Id) -> Delivered | None:
-    """Gives one entry to the claiming consumer if it qualifies, and returns its values, or an empty list if it does not
-    qualify. Returns None if the entry was deleted, and then drops it from the pending entries.
+    """Transfers the stream entry `id_` to the consumer of an XCLAIM or XAUTOCLAIM, if the entry has been idle for long
+    enough. An entry that is not pending is transferred only with FORCE.
+
+    Returns a list with the encoded entry, or with several if concurrent XADDs chose the same id. Returns an empty list if
+    nothing is transferred. If the stream no longer has the entry, it drops the id from the pending entries, and returns None.
     """
     pending = visit.pending(id_)
     twins = [each.value for each in visit.stream.between_ids(id_, id_)]

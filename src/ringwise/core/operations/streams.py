@@ -48,14 +48,19 @@ def write(
     removed: Sequence[Sibling | None],
     bytes_max: int = 0,
 ) -> None:
-    """Writes rows with the values `added` to a stream, in the place of the rows `removed`, among which None is ignored."""
+    """Adds and removes rows of a stream in one write. A *row* stores one entry, consumer group, consumer or pending entry, or
+    the stream's metadata. `added` has the encoded new rows. `removed` has the old rows, and may contain None, which is
+    ignored.
+    """
     new = [(ROW, value) for value in added]
     tombstones, replaced = stream.change(bool(new), list(filter(None, removed)))
     working_copy.write_each(tombstones + new, replaced, bytes_max, STREAM.noun)
 
 
 def remove(working_copy: WorkingCopy, stream: Stream, removed: Sequence[Sibling]) -> None:
-    """Removes these rows from a stream, in several slices if they are many."""
+    """Removes these rows from a stream. A *row* stores one item, such as an entry or a consumer. Many rows are removed in
+    portions, with pauses for other work.
+    """
     if len(removed) > AT_ONCE:
         in_parts(working_copy, removed, lambda part: write(working_copy, stream_of(working_copy), (), part))
     elif removed:
@@ -63,7 +68,9 @@ def remove(working_copy: WorkingCopy, stream: Stream, removed: Sequence[Sibling]
 
 
 class _Ends:
-    """A stream with changes at its ends that are not in the record yet: `trimmed` | the other stored entries | `new`."""
+    """A stream with XADDs and trims that are not written to its stored record yet. `new` has the appended entries, and
+    `trimmed` has the stored entries that were cut from the front.
+    """
 
     __slots__ = ("added", "head", "last", "new", "number", "size", "start", "stored", "tag", "trimmed")
 
@@ -110,8 +117,8 @@ class _Ends:
         return count if count == length else max(0, count - (self.added - self.number + count) % trim.block)
 
     def check_trim(self, count: int) -> None:
-        """Raises OverLimit if removing `count` entries is too much for one step. Any number may be removed if the rest of the
-        stream is small, because the owners are then sent that rest instead of the removals.
+        """Raises OverLimit if `count` entries are too many to remove in one atomic update. There is no limit if few entries
+        remain, because the replicas are then sent the remaining entries instead of a list of the removed ones.
         """
         check_removal(self.size * (self.number - count) // (self.number or 1), count)
 
@@ -185,8 +192,10 @@ def _remove_oldest(working_copy: WorkingCopy, count: int) -> None:
 def stream_trim(
     working_copy: WorkingCopy, most: int, length: int, below: bytes, block: int, limit: int
 ) -> tuple[int, bytes]:
-    """Removes up to `most` of the oldest entries that the trim selects. Returns how many it has removed, and the `below` with
-    which a further call goes on, or b"" if the trim is complete.
+    """Trims a stream as XTRIM does, but removes at most `most` entries. The last four arguments are the fields of a `Trim`.
+
+    Returns the number of removed entries, and the value to pass as `below` to a further call that continues the trim. That
+    value is b"" if the trim is complete.
     """
     ends = _Ends(working_copy)
     if not (count := ends.excess(Trim(length, below, block, limit))):
@@ -219,14 +228,19 @@ def stream_set_head(working_copy: WorkingCopy, stream: Stream, head: Head) -> No
 
 
 def cursor_at(working_copy: WorkingCopy, epoch: bytes, id_: Id) -> rows.Cursor:
-    """Returns the cursor of a consumer group that has delivered all of the working copy's entries up to this id."""
+    """Returns the cursor of a consumer group that has delivered all present entries of the stream up to this id. The cursor
+    includes the key's version vector. So the group can recognise an entry with a lower id that arrives later from another
+    replica.
+    """
     return rows.Cursor(id_, epoch, *versions.seen_dots(working_copy.record).lists())
 
 
 def copied_group(stream: Stream, group: rows.Group) -> bytes:
-    """Returns the value of a consumer group's row for a copy of the stream. A group can have undelivered entries below its
-    last id, if they arrived late. It recognises them by their dots, which a copy does not keep. So in the copy, such a group
-    moves back to just before the first of those entries.
+    """Returns a consumer group, encoded for storage in a copy of its stream.
+
+    An entry can arrive late from another replica, with an id below the group's last delivered id. The group recognises such
+    an undelivered entry by the id of its version. A copy has new version ids, so the group would miss the entry there.
+    Therefore the copied group's last delivered id is set to just before the first such entry.
     """
     last = group.last
     read = group.read
@@ -238,14 +252,18 @@ def copied_group(stream: Stream, group: rows.Group) -> bytes:
 
 
 def copied_rows(stream: Stream) -> list[bytes]:
-    """Returns the values of all rows of a stream, as `stream_store` takes them to make a copy."""
+    """Returns the encoded consumer groups, consumers, pending entries, entries and metadata of a stream. `stream_store` makes
+    a copy of the stream from this list.
+    """
     groups = [copied_group(stream, group) for group in stream.groups()]
     others = [*stream.rows(rows.CONSUMERS, rows.CONSUMERS), *stream.rows(rows.PENDING, ENTRIES)]
     return [*groups, *[each.value for each in others], stream.head()._replace(epoch=rows.NO_EPOCH).value()]
 
 
 def stream_store(working_copy: WorkingCopy, bytes_max: int, values: Sequence[bytes]) -> None:
-    """Replaces whatever the key holds by a stream whose rows have these values."""
+    """Replaces whatever the key holds by a stream. `values` has the stream's encoded entries, consumer groups and other
+    parts, as `copied_rows` returns them.
+    """
 
     def begin(part: Sequence[bytes]) -> None:
         replace_all(working_copy, STREAM, bytes_max, [(ROW, value) for value in part])
@@ -260,8 +278,9 @@ def stream_store(working_copy: WorkingCopy, bytes_max: int, values: Sequence[byt
 
 
 def stream_load(working_copy: WorkingCopy, bytes_max: int, values: Sequence[bytes]) -> None:
-    """Writes rows with these values into a stream, replacing the rows with the same names. The idle times of consumers and
-    pending entries begin now, and the stream's last id never falls.
+    """Imports encoded entries, consumer groups, consumers, pending entries and metadata into a stream. Each item replaces a
+    stored item with the same id or name. The idle times of imported consumers and pending entries begin now. The stream's
+    last id never decreases.
     """
     stream = stream_of(working_copy)
     new = {}
@@ -282,8 +301,10 @@ def stream_load(working_copy: WorkingCopy, bytes_max: int, values: Sequence[byte
 def stream_merge(
     working_copy: WorkingCopy, bytes_max: int, values: Sequence[bytes], removed: Sequence[Sibling]
 ) -> None:
-    """Adds rows from the stream that this stream was copied from, and deletes the rows `removed`. Consumer groups will also
-    deliver the added entries whose ids are below the last id.
+    """Brings a copy of a stream up to date with changes of the original. `values` has the encoded entries, consumer groups
+    and other items to write. `removed` has the stored items to delete.
+
+    Consumer groups will deliver an added entry even if its id is below their last delivered id.
     """
     stream = stream_of(working_copy)
     head = stream.head()
@@ -304,8 +325,10 @@ def stream_merge(
 
 
 def _put_groups(working_copy: WorkingCopy, bytes_max: int, values: Iterable[bytes]) -> None:
-    """Writes the consumer groups among these row values. They need a write of their own, after the entries, because their
-    cursors hold the dots of the entries.
+    """Writes the consumer groups that are among `values`, the encoded items of a stream.
+
+    A group stores the version ids of the entries that it has delivered. An entry gets its version id when it is written, so
+    the entries must be written before this call.
     """
     if groups := {value[rows.NAME]: rows.group_in(value) for value in values if value.startswith(rows.GROUPS)}:
         stream = stream_of(working_copy)

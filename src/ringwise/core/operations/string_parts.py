@@ -42,8 +42,8 @@ _viewing_decoder = msgspec.msgpack.Decoder(tuple[msgspec.Raw, msgspec.Raw, list[
 
 
 def text_of(record: bytes, wall_ms: int) -> Text | None:
-    """Returns the string that a record shows, or None if the key is absent. Unlike `versions.value_of`, it returns a view of
-    a large value, and no copy.
+    """Returns the string value in a key's stored record, or None if the key is absent. Unlike `versions.value_of`, it avoids
+    copying a large value where it can, and returns a view that can be sliced.
     """
     if record and record[FORM_AT] == PAGED:
         if versions.visible_version(head_of(record), wall_ms) is None:
@@ -77,8 +77,11 @@ def set_range(working_copy: WorkingCopy, offset: int, part: bytes, bytes_max: in
 
 
 def old_string(working_copy: WorkingCopy) -> tuple[Sibling | Write, bytes | Pages]:
-    """Returns the key's visible version, whose type, flags and expiry an edit keeps, and its value. For an absent key, it
-    returns an empty write and b"". Raises WrongType if the key holds no string.
+    """Returns the version of a string that clients see, and the bytes of that string. `edit` takes the content type, flags
+    and expiry from that version.
+
+    For an absent key, it returns an empty Write with the bucket's default expiry, and b"". Raises WrongType if the key holds
+    a collection or a HyperLogLog.
     """
     large = as_large(working_copy.record)
     old = working_copy.string() if large is None else versions.visible_version(large.head, working_copy.wall_ms)
@@ -92,8 +95,9 @@ def old_string(working_copy: WorkingCopy) -> tuple[Sibling | Write, bytes | Page
 def edit(
     working_copy: WorkingCopy, old: Sibling | Write, text: bytes | Pages, edits: list[Edit], bytes_max: int
 ) -> int:
-    """Applies edits to a string, writes the result as a new version, and returns its length. `old` and `text` come from
-    `old_string`. Raises ValueTooLong if the length would exceed `bytes_max`.
+    """Overwrites parts of a string, writes the result as a new version, and returns the new length. Each of the `edits` is an
+    offset and the bytes to put there. `old` and `text` are the results of `old_string`. Raises ValueTooLong if the length
+    would exceed `bytes_max`.
     """
     # hot path
     record = working_copy.record

@@ -16,9 +16,11 @@ DELETE_KEY = Write(value=DELETES_EARLIER, tombstone=True)
 
 
 def tombstone_of_absent(record: bytes, wall_ms: int) -> Write:
-    """Returns the tombstone that a DEL writes when the key is absent. The tombstone carries the tags by which increments of
-    the key or of its fields name the state that they add to. So later increments that have not seen this DEL still count
-    (core/data/types/counter.py).
+    """Returns the tombstone that a DEL writes when the key is already absent.
+
+    Each increment of a counter or a hash field carries a *tag*, which identifies the value or deletion that it adds to. The
+    new tombstone repeats the key's present tags. So an increment still counts if another node makes it without having seen
+    this DEL (core/data/types/counter.py).
     """
     living = versions.living_versions(record)
     return Write(cut_tag(Fields(HASH, living, wall_ms).cut) + VisibleValue(living, wall_ms).tag, tombstone=True)
@@ -37,8 +39,10 @@ def delete(working_copy: WorkingCopy) -> bool:
 
 
 def take(working_copy: WorkingCopy) -> bytes | None:
-    """Deletes a string and returns its value, for GETDEL. For an absent key it returns None and writes no tombstone, because
-    that would delete an earlier write that is still on its way, and whose value this GETDEL has not returned.
+    """Deletes a string and returns its value, for GETDEL.
+
+    For an absent key, it returns None and writes no tombstone. An earlier write may still be on its way to this node, and a
+    tombstone would delete a value that GETDEL has not returned.
     """
     old = working_copy.string()
     if old is None:
@@ -50,8 +54,8 @@ def take(working_copy: WorkingCopy) -> bytes | None:
 def set_(
     working_copy: WorkingCopy, value: bytes, expiry_ms: int = 0, keeps_expiry: bool = False, returns_old: bool = False
 ) -> bytes | None:
-    """Sets the key to a string, as a SET within a step does. Returns the old value, if there was one and `returns_old` or
-    `keeps_expiry` is set.
+    """Sets the key to a string, for a SET that runs as part of an atomic update, such as a MULTI or a script. Returns the old
+    value if `returns_old` or `keeps_expiry` is set and the key existed, and otherwise None.
     """
     # hot path
     old = working_copy.string() if returns_old else working_copy.visible() if keeps_expiry else None
@@ -80,12 +84,15 @@ def put(working_copy: WorkingCopy, value: bytes, content_type: bytes, flags: int
 def put_unless_seen(
     working_copy: WorkingCopy, value: bytes, content_type: bytes, flags: int, expiry_ms: int, actor: bytes, counter: int
 ) -> None:
-    """Repeats a SET that some owners have already stored with the dot (`actor`, `counter`). It writes nothing if the SET has
-    taken effect: the record has seen that dot, and no greater stamp hides the version (V5). Afterwards the record has seen
-    the dot, so the first write changes nothing if it arrives later (V10).
+    """Retries a SET whose first attempt has reached only some replicas. (`actor`, `counter`) is the version id of the first
+    attempt.
 
-    Raises Busy if the record has seen the dot, but has a collection instead of that version. The SET may then have lost
-    against members that were written at the same time, without ever being visible.
+    It writes nothing if the first attempt has taken effect: the key's causal history has that id, and neither a newer
+    concurrent version nor a collection hides the value (V5). Otherwise it writes the value as a new version that supersedes
+    the first attempt. So the first attempt changes nothing if it arrives later (V10).
+
+    Raises Busy if a collection has superseded the first attempt. It is then unknown whether the value was ever visible,
+    because the collection may have been written at the same time.
     """
     version = versions.version_at(head := head_of(working_copy.record), actor, counter)
     is_seen = versions.seen_dots(head).has(actor, counter)
@@ -101,8 +108,8 @@ def put_unless_seen(
 def put_if_current(
     working_copy: WorkingCopy, value: bytes, content_type: bytes, flags: int, expiry_ms: int, token: bytes
 ) -> None:
-    """Writes a value if the context in `token` is still current (IFCURRENT, V1). Raises ContextOvertaken if the key has a
-    version that the context has not seen.
+    """Writes a value only if the key has not changed since the client read it (IFCURRENT, V1). `token` is the encoded causal
+    context of that read. Raises ContextOvertaken if the key has a version that this context does not include.
     """
     context = _current_context(working_copy, token)
     working_copy.write(Write(value, content_type.decode("ascii"), flags, expiry_ms, context=context))
@@ -113,8 +120,9 @@ def delete_if_current(working_copy: WorkingCopy, token: bytes) -> None:
 
 
 def check_stamp(working_copy: WorkingCopy, context: Context) -> None:
-    """Raises StampTooFar if a client's context has a stamp too far in the future, unless the record's stamp is as great (V7).
-    A stamp that passes this check advances the clock.
+    """Checks the timestamp in a causal context that a client has sent, and advances this node's hybrid logical clock to it.
+    Raises StampTooFar if the timestamp is too far in the future (V7). Does nothing if the key already has a timestamp at
+    least as great.
     """
     if context.stamp > versions.max_stamp(working_copy.record):
         working_copy.clock.observe(context.stamp, working_copy.now_ms)

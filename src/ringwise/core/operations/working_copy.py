@@ -39,8 +39,10 @@ class Sum(Protocol):
 
 
 class WorkingCopy(Struct, eq=False):
-    """The record of a key while a step (an update, a MULTI or a script) changes it. Nothing is stored until the step has
-    ended. Successive increments, pushes and the like collect in `sum`, and enter the record as one write.
+    """The uncommitted state of a key during a *step*, which is one atomic update, MULTI or script.
+
+    The key's *record* is its encoded set of versions. It is stored only when the step has finished. Successive increments,
+    pushes and the like collect in `sum`, and enter the record as one write.
     """
 
     _record: bytes
@@ -62,8 +64,8 @@ class WorkingCopy(Struct, eq=False):
     receipt: WorkingCopy | None = None
 
     def whole(self) -> bytes:
-        """Returns the record with all changes so far, after writing any pending `sum` into it. Hot code calls this instead of
-        the property `record`, because Python enters a method much faster.
+        """Returns the record with all changes so far, after writing any pending `sum` into it. The property `record` does the
+        same, but Python calls a method much faster, so hot paths use this one.
         """
         if self.sum is not None:
             pending = self.sum
@@ -112,8 +114,8 @@ class WorkingCopy(Struct, eq=False):
         return versions.shows_anything(records.head_of(record), self.wall_ms)
 
     def string(self) -> Sibling | None:
-        """Returns the version that a client sees of the key, or None if the key is absent. Raises WrongType if it is a
-        collection.
+        """Returns the version that a client sees of the key, or None if the key is absent. Raises WrongType if the key holds
+        a collection.
         """
         version = self.visible()
         if version is not None and not versions.is_plain(version):
@@ -127,8 +129,8 @@ class WorkingCopy(Struct, eq=False):
         self._record = self.dots.write(self.record, write, self.stamp or self.clock.issue())
 
     def delete(self, stamp: int) -> None:
-        """Replaces all versions by the tombstone of a DEL that has found the key. With a `stamp` of 0, the clock gives the
-        stamp.
+        """Replaces all versions by a tombstone, for a DEL of a key that exists. `stamp` is the tombstone's timestamp. If it
+        is 0, this node's clock gives the timestamp.
         """
         # hot path
         stamp = stamp or self.clock.issue()
@@ -142,8 +144,11 @@ class WorkingCopy(Struct, eq=False):
         noun: str = "set",
         origin: int = 0,
     ) -> None:
-        """Writes the `new` versions, each a content type and a value, in the place of `replaced`, or of all versions if that
-        is None. Raises CollectionTooLarge, and changes nothing, if the record would exceed a `bytes_max` other than 0.
+        """Adds the `new` versions to the record, each given as a content type and a value. They supersede the versions in
+        `replaced`, or all versions if `replaced` is None.
+
+        Raises CollectionTooLarge, and changes nothing, if the record would exceed `bytes_max`. A `bytes_max` of 0 means no
+        limit.
         """
         record = self.dots.replace(self.whole(), new, replaced, self.stamp or self.clock.issue(), origin)
         if bytes_max and (size := records.size_of(record)) > bytes_max:
@@ -153,19 +158,21 @@ class WorkingCopy(Struct, eq=False):
         self._record = record
 
     def contribute(self, amount: bytes, replaced: Collection[Sibling], origin: int) -> None:
-        """Writes this node's contribution to a counter, which is the total that its actor has added, in the place of the
-        versions `replaced` (V9).
+        """Writes this node's share of a replicated counter, as a version that supersedes the versions `replaced` (V9).
+        `amount` is the encoded total of this node's increments. `origin` is the timestamp at which the counter began at zero,
+        or 0 if it began at a value that was set.
         """
         self._record = self.dots.replace_one(
             self._record, CONTRIBUTION, amount, replaced, self.stamp or self.clock.issue(), origin
         )
 
     def origin(self, actor: bytes, base: Sibling | None, counted: Sequence[Sibling]) -> int:
-        """Returns the *origin* for an actor's next increment of a counter: the stamp at which the counter began at zero (V9).
-        Returns 0 if the counter adds to a value that was set, which is `base`.
+        """Returns the *origin* to store with the next increment of a replicated counter: the timestamp at which the counter
+        began at zero (V9). Returns 0 if the counter began at a value that was set, the version `base`.
 
-        `counted` has each actor's total so far. The result is the origin of this actor's total, or else the latest origin of
-        the other totals, or else a new stamp.
+        `counted` has one version for each writer, with that writer's total and origin. `actor` is the id of the writer that
+        increments now. If that writer has a version, it keeps its origin. Otherwise it takes the latest origin in `counted`,
+        or a new timestamp if `counted` is empty.
         """
         if base is not None and not base.tombstone:
             return 0
@@ -179,7 +186,7 @@ class WorkingCopy(Struct, eq=False):
         return self.stamp or self.clock.issue()
 
     def expire(self, expiry_ms: int) -> None:
-        """Sets the key's expiry, in the place of the earlier ones (V7). With 0, the key never expires."""
+        """Sets the time at which the key expires, replacing any earlier setting (V7). With 0, the key never expires."""
         record = self.whole()
         if replaced := versions.registers(record):
             ahead = [

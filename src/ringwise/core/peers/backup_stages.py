@@ -34,7 +34,9 @@ class BackupStages:
         self._note(self._peers.me, stage)
 
     def poll(self, stage: int) -> bool:
-        """Returns whether this node and all members that are up have reached a stage. It asks those that have not said so yet."""
+        """Returns whether this node and all members that are up have reached `stage`. It also asks the members that have not
+        reported this stage yet, so that a later call has their answers.
+        """
         behind = [peer for peer in self._peers.up(self._topology.members) if self._stages.get(peer, HOLDING) < stage]
         for peer in behind:
             self._peers.post_over_any_link(peer, BackupStage(self._backup))

@@ -55,10 +55,11 @@ class _Quorum(Struct, eq=False):
 
 
 class QuorumBatch(_Quorum, Generic[R], kw_only=True):
-    """Reads or writes with the same bucket and consistency level, whose answers are counted together.
+    """Reads or writes with the same bucket and consistency level, which are sent to the owners of their keys together.
 
-    Their owners may differ, as long as they count alike (core/replication/batch_groups.py). An operation is identified by its
-    *position* in the columns.
+    The operations are stored in parallel lists, and an operation's *position* is its index in them. The `tally` counts the
+    owners' answers for each position. The keys may have different owners, as long as the same quorum rules apply
+    (core/replication/batch_groups.py).
     """
 
     state: BatchState = OPEN
@@ -117,7 +118,9 @@ class QuorumBatch(_Quorum, Generic[R], kw_only=True):
 
 
 class BatchRequest(Struct, Request, Generic[B], eq=False):
-    """The operations of a batch that were sent to one peer, which is to answer for them."""
+    """A request to one peer for some operations of a batch of reads or writes. A *position* is the index of an operation in
+    the whole batch.
+    """
 
     batch: B
     peer: NodeId
@@ -143,14 +146,15 @@ class BatchRequest(Struct, Request, Generic[B], eq=False):
         return self.positions if self.missing is None else sorted(self.missing)
 
     def in_batch(self, places: Sequence[int]) -> Sequence[int]:
-        """Translates indexes into this request's frame to positions in the batch. An index that is out of range becomes -1."""
+        """Translates `places`, which are indexes among the operations of this request, to positions in the batch. An index
+        that is out of range becomes -1.
+        """
         return [self.positions[at] if 0 <= at < len(self.positions) else -1 for at in places]
 
     def count_answer(self, peers: Peers, positions: Sequence[int]) -> Sequence[int]:
-        """Notes the peer's answer for `positions`, or for all if that is empty. Returns those that it had not answered
-        before.
-
-        When nothing is left to answer, the request ends.
+        """Notes that the peer has answered for `positions`. An empty `positions` means all positions of this request. Returns
+        the positions that the peer had not answered before. Once all positions are answered, it removes the request from the
+        pending ones.
         """
         # hot path
         if not positions and self.missing is None:

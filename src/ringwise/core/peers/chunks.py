@@ -41,15 +41,18 @@ _chunk_decoder = msgspec.msgpack.Decoder(Chunk)
 def encode_chunk(
     slots: Sequence[int], row_keys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
 ) -> bytes:
-    """Encodes a chunk from its columns, which have the same length."""
+    """Encodes a *chunk*: a batch of writes, as it is sent to a replica and appended to the commit log. The arguments are
+    parallel lists with one item for each write.
+    """
     return _chunk_encoder.encode((slots, row_keys, bases, records))
 
 
 def encode_rows(rows: Sequence[Row], offered: Container[int] = ()) -> bytes:
-    """Encodes one or more rows (slot, row key, base, record) as a chunk, the form in which writes are sent and logged.
+    """Encodes one or more writes as a *chunk*, the bytes that are sent to a replica and appended to the commit log.
 
-    A row's base is the checksum of the record that it replaces. A large record that was made from that record is encoded as a
-    delta. A row whose index is in `offered` is encoded as a stub, a placeholder by which the receiver can fetch the record.
+    Each write is a tuple (slot, row key, base, record). The base is the checksum of the key's previous record. A large record
+    that was derived from the previous one is encoded as only the difference. If a write's index is in `offered`, its record
+    is replaced by a placeholder, with which the receiver can fetch the record.
     """
     slots, row_keys, bases, records = zip(*rows, strict=True)
     if not offered and {bytes}.issuperset(map(type, records)):
@@ -62,11 +65,11 @@ def encode_rows(rows: Sequence[Row], offered: Container[int] = ()) -> bytes:
 
 
 def encode_offers(rows: Sequence[Row]) -> bytes:
-    """Encodes rows (slot, row key, base, record) as a chunk for peers of which it is unknown what records they have.
+    """Encodes a batch of writes for peers whose present records are unknown to this node.
 
-    A large record is replaced by a stub, a placeholder by which the receiver can fetch it. The base is the checksum of a
-    record that the receiver may replace without a merge. A row without a base, or of a linearizable key, gets the base
-    UNKNOWN, so that the receiver always merges it.
+    Each write is a tuple (slot, row key, base, record). A large record is replaced by a placeholder, with which the receiver
+    can fetch the record. The base is the checksum of an older record, which the receiver may overwrite without a merge. A
+    write gets the base UNKNOWN if it has no base, or if its key is linearizable. The receiver always merges such a write.
     """
     slots, row_keys, bases, records = zip(*rows, strict=True)
     sent = [encoded_or_stub(record) for record in records]
@@ -79,7 +82,9 @@ def encode_offers(rows: Sequence[Row]) -> bytes:
 
 
 def decode_chunk(chunk: bytes) -> Chunk:
-    """Returns the columns of an encoded chunk. Raises msgspec.DecodeError if the bytes are no chunk."""
+    """Decodes a *chunk*, an encoded batch of writes, into parallel lists. Raises msgspec.DecodeError if the bytes are
+    malformed.
+    """
     columns = _chunk_decoder.decode(chunk)
     if not len(columns.slots) == len(columns.row_keys) == len(columns.bases) == len(columns.records):
         raise msgspec.ValidationError("columns of a chunk differ in length")
@@ -87,11 +92,15 @@ def decode_chunk(chunk: bytes) -> Chunk:
 
 
 def has_several_rows(chunk: bytes) -> bool:
-    """Returns whether an encoded chunk has more than one row. It reads only the msgpack header of the first column."""
+    """Returns whether a *chunk*, an encoded batch of writes, has more than one write. It reads only the msgpack header of the
+    chunk's first list.
+    """
     # hot path
     return chunk[1] > 0x91
 
 
 def row_keys_in(chunk: bytes) -> list[bytes]:
-    """Returns the row keys of an encoded chunk, without decoding or copying its records."""
+    """Returns the keys that are written by a *chunk*, an encoded batch of writes. It neither decodes nor copies the written
+    records.
+    """
     return _names_decoder.decode(chunk).row_keys

@@ -60,7 +60,9 @@ OVERTAKING_MS = 5_000.0  # A Hello may arrive so long after a later disk mark. L
 
 @dataclass(eq=False, slots=True)
 class _Process:
-    """The process of a peer whose Hello this node has accepted last."""
+    """The running process of a peer, as known from the last Hello that this node has accepted from that peer. A Hello is the
+    first message on a link.
+    """
 
     id: bytes
     origin: Origin  # This and the epoch are those of its last Hello.
@@ -77,16 +79,22 @@ class _Process:
         return any(link.connected() for link in self.links)
 
     def outlives(self, rival: bytes) -> bool:
-        """Returns whether this process has answered since the `rival` process said Hello, which proves that both run."""
+        """Returns whether this process has answered a question that was sent after the Hello of `rival`. `rival` is the id of
+        a second process that claims to be the same member. Such an answer proves that both processes run at once.
+        """
         return self.rivals.get(rival, inf) <= self.answered
 
 
 class CopyGuard:
-    """Refuses the links of processes that run on a copy of a member's data directory, and finds out if this node does (T9).
+    """Refuses links from processes that run on a copy of a member's data directory, and finds out if this node runs on a copy
+    (T9).
 
-    It judges by the Hello, the first frame on a link, which has the sender's *disk marks*. These are values of a counter that
-    a member saves every few seconds and tells its peers, so an old copy lacks the latest. It refuses nothing before `start`.
-    It calls `hold` with whether the operations of clients have to wait.
+    It judges by the *Hello*, the first message on a link. A Hello has the sender's process id, the *epoch* (version) of its
+    topology, and the *disk marks* that it knows. A disk mark is a value of a counter that each member saves every few seconds
+    and tells its peers. So an old copy lacks its member's latest disk mark. Disk marks are *in force* after `start`, once all
+    members run a release that can read them.
+
+    The guard refuses nothing before `start`. It calls `hold` with whether the operations of clients have to wait.
     """
 
     def __init__(
@@ -130,26 +138,31 @@ class CopyGuard:
 
     @property
     def is_doubted(self) -> bool:
-        """Returns whether a peer still has to find out if a second process runs with this node's id, before it accepts this
-        node.
+        """Returns whether some peer has not accepted this node yet, because that peer is still checking for a second process
+        with this node's id.
         """
         return bool(self._doubts)
 
     @property
     def is_starting(self) -> bool:
-        """Returns whether this node has still to dial some members, to hear whether they accept it, or to link with them
-        again.
+        """Returns whether this node is still setting up its links after its start. That is so while it dials the members for
+        the first time, or while a peer checks whether this node is a copy. It is also so while this node reconnects to a peer
+        after such a check.
         """
         return self._is_dialing or self.is_doubted or bool(self._relinking)
 
     def set_dialing(self, is_dialing: bool) -> None:
-        """Sets whether this node has still to try its links to some members."""
+        """Sets whether this node is still making its first attempts to connect to the other members. Clients have to wait
+        meanwhile.
+        """
         self._is_dialing = is_dialing
         self._changed.notify()
         self._update_hold()
 
     def origin(self) -> Origin | None:
-        """Returns the part of this node's Hello by which peers tell it from a copy, or None before `start`."""
+        """Returns the part of this node's Hello that lets peers check whether this node runs on a copy. Returns None before
+        `start`.
+        """
         if not self._id:
             return None
         linked = {node: each for node, each in self._processes.items() if self._holds_place(node)}
@@ -159,10 +172,11 @@ class CopyGuard:
         return Origin(self._id, self._disk_marks.lineage, ids, duplicates, self.heals(), addresses)
 
     def judge(self, hello: Hello, link: Link | None) -> Copy | None:
-        """Checks a peer's Hello for signs that either side runs on a copied directory.
+        """Checks a peer's Hello for signs that the peer or this node runs on a copied directory. Returns the reason to close
+        the link, or None if the link is accepted.
 
-        Returns the reason to close the link, or None if the link is accepted. If this node is the copy and has not served
-        yet, it sets `verdict`, and the node has to stop.
+        If the Hello proves that this node runs on a copy, and this node has not served as part of the cluster yet, it sets
+        `verdict`. The node then has to stop.
         """
         origin = hello.origin
         if origin is None or not self._id or self.verdict is not None:
@@ -193,9 +207,8 @@ class CopyGuard:
         return copy
 
     def believes(self, node: NodeId, address: tuple[str, int]) -> bool:
-        """Returns whether a gossip packet from this address may be taken as this member's.
-
-        That needs an accepted Hello of the member with this address, unless disk marks are not in force.
+        """Returns whether to trust that a gossip packet from `address` comes from the member `node`. While disk marks are in
+        force, this node must have accepted a Hello of that member with that address. Otherwise every packet is trusted.
         """
         if not self._disk_marks.is_in_force:
             return True
@@ -211,9 +224,9 @@ class CopyGuard:
     # -- new members
 
     def apply_topology(self) -> None:
-        """Sends newly admitted members the disk marks of all members, before they hear that they are admitted.
-
-        If this node has just been admitted itself, it takes its first disk marks instead.
+        """Handles a change of the cluster's members. It sends each new member the last disk marks of all members, before the
+        new member learns that it has joined. If this node has just joined itself, it adopts the disk marks of the other
+        members instead.
         """
         new = self._disk_marks.apply_topology()
         was_member = self._is_member
@@ -232,11 +245,14 @@ class CopyGuard:
             self._admission = link.peer, message
 
     def _take_first_disk_marks(self) -> None:
-        """Adopts the last disk marks of the other members, now that this node has become a member.
+        """Adopts the last disk marks of the other members, now that this node has joined the cluster.
 
-        It first takes those sent by the member that has admitted this node, because the seeds may include copies. That
-        message may be lost, so it then takes the rest from the peers' Hellos, beginning with the newest epoch. It skips a
-        peer if that peer and another, whose epoch is at least as new, each lack a disk mark that the other knows.
+        It first adopts the disk marks that the admitting member has sent, because a seed node may run on a copy. That message
+        may be lost. So it takes any missing disk marks from the peers' Hellos, beginning with the Hello that has the newest
+        epoch.
+
+        Two peers contradict each other if each lacks a disk mark of its own that the other knows. A peer's Hello is skipped
+        if a peer with the same or a newer epoch contradicts it.
         """
         if self._admission is not None:
             (peer, message) = self._admission
@@ -253,12 +269,13 @@ class CopyGuard:
                 self._adopt(node, lineage.known, process.origin.linked)
 
     def _adopt(self, peer: NodeId, known: dict[NodeId, DiskMark], linked: dict[NodeId, bytes]) -> None:
-        """Takes from `known` the disk marks of the members for which this node has none, and breaks the links of processes
-        that they expose as copies.
+        """Adopts from `known` the disk marks of the members for which this node has none yet. It then breaks the links to
+        those of these members that appear to run on a copy.
 
-        `known` and `linked` come from `peer`; `linked` has the id of each member's process to which that peer has a link. If
-        a member is in `linked`, any other process of it is exposed. Otherwise a process is exposed if its Hello lacks the
-        disk mark. An honest Hello may just be older than the disk mark, so the next Hello of the process is judged anew.
+        `peer` has sent `known` and `linked`. `linked` maps each member with which `peer` is connected to that member's
+        process id. A member in `linked` appears to be a copy if this node knows it by another process id. Any other member
+        appears to be a copy if its Hello lacks the adopted disk mark. That Hello may just be older than the disk mark, so the
+        member's next Hello is judged anew.
         """
         for member, disk_mark in self._disk_marks.adopt(known).items():
             process = self._processes.get(member)
@@ -271,7 +288,9 @@ class CopyGuard:
     # -- judging
 
     def _judge_peer(self, hello: Hello, origin: Origin) -> Copy | None:
-        """Returns which side of a link with another node is a copy, and of what kind, or None if neither is."""
+        """Judges the Hello of a node whose id differs from this node's. Returns None if nothing suggests that either node
+        runs on a copy. Otherwise it returns a `Copy`, which names the suspected node, and whose class tells the reason.
+        """
         me = self._peers.me
         peer = hello.node
         topology = self._topology
@@ -292,12 +311,12 @@ class CopyGuard:
         return Outdated(me, topology.name_of(me)) if member == me else None
 
     def _may_be_overtaken(self, peer: NodeId, origin: Origin) -> bool:
-        """Returns whether a Hello may lack the peer's last disk mark only because that disk mark, on another link, arrived
-        first.
+        """Returns whether a peer's Hello may lack the peer's last disk mark for a harmless reason: the disk mark was sent
+        later, but arrived first over another link.
 
-        That is so if the disk mark has just arrived, unless the Hello is from another process than the one last accepted. A
-        machine that is restored from a snapshot with its memory has the same process, and so passes this test at first. But
-        it can send no new disk marks, so it soon counts as `Outdated`.
+        That is assumed if the disk mark arrived within OVERTAKING_MS, unless this node last accepted a different process of
+        the peer. A machine that is restored from a snapshot with its memory keeps its process id, and so passes this test at
+        first. But that machine can send no new disk marks, so it soon fails the test.
         """
         process = self._processes.get(peer)
         now = self._peers.now
@@ -306,10 +325,10 @@ class CopyGuard:
         return now.now_ms - self._disk_marks.heard_ms(peer) < OVERTAKING_MS * now.slowness
 
     def _judge_twin(self, hello: Hello, origin: Origin) -> Copy | None:
-        """Returns Duplicate if a Hello with this node's own id comes from another process, and otherwise None.
+        """Judges a Hello that carries this node's own node id. Returns Duplicate if another process has sent it, and
+        otherwise None. The caller then lets the process stay that runs at the member's address in the topology.
 
-        It also returns None if this node is no member or the only one, or if disk marks are not in force. Of two such
-        processes, the one at the address in the topology document stays.
+        It always returns None if this node is not a member, if it is the only member, or if disk marks are not in force.
         """
         members = self._topology.members
         member = members.get(hello.node)
@@ -388,8 +407,8 @@ class CopyGuard:
     def _expire(self) -> float:
         """Handles the guard's deadlines that have passed, and returns the time of the next one.
 
-        It breaks the links of processes that have not proved in time that they still run. It also stops waiting for peers to
-        accept this node or to link with it again, and clears outdated warnings about copies.
+        It breaks the links of processes that have not proved in time that they still run. It stops waiting for peers that are
+        overdue in accepting this node or in reconnecting. It also clears old warnings about copies from the node's status.
         """
         now_ms = self._peers.now.now_ms
         members = self._topology.members

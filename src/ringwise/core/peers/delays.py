@@ -80,9 +80,9 @@ class _Samples(Receiver):
 
     @property
     def frequent_ms(self) -> float:
-        """Returns a delay that the link shows both often and lately, or 0 while there are fewer than SLOW_SAMPLES samples.
-
-        That is the greatest delay that is reached by at least SLOW_SAMPLES samples, and by one of the last RECENT_SAMPLES.
+        """Returns a round-trip time that the link reaches both often and lately. That is the greatest time that at least
+        SLOW_SAMPLES samples reach, and that one of the last RECENT_SAMPLES samples reaches too. Returns 0 while there are
+        fewer than SLOW_SAMPLES samples.
         """
         delays_ms = list(self.delays_ms)
         if len(delays_ms) < SLOW_SAMPLES:
@@ -110,15 +110,17 @@ class PeerDelays:
         return min(wanted_ms, ROUND_MS_MAX)
 
     def can_probe(self, peer: NodeId) -> bool:
-        """Returns whether the peer is a live, linked member of this data centre. Other data centres are slow by nature."""
+        """Returns whether the peer is in this node's data centre, is connected, and is not considered dead. Peers in other
+        data centres are not probed, because they are always slower.
+        """
         peers = self._peers
         topology = self._topology
         is_nearby = peer in topology.members and peer not in topology.distant
         return is_nearby and peer in peers.links and peer not in peers.dead
 
     def measure(self, suspects: Iterable[NodeId]) -> dict[NodeId, float]:
-        """Runs one round of probes of the suspects and the witnesses. Returns the delayed peers with their delays in
-        milliseconds.
+        """Runs one round of probes of the suspects and the witnesses. Returns the peers that answer much more slowly than the
+        witnesses, each with its round-trip time in milliseconds.
         """
         witnesses = self._witnesses()
         self._keep_samples_of({*suspects, *witnesses})
@@ -134,7 +136,7 @@ class PeerDelays:
         return {peer: delay_ms for peer, delay_ms in delays_ms.items() if delay_ms >= limit_ms}
 
     def stop(self) -> None:
-        """Forgets all samples."""
+        """Stops probing, and forgets all measured round-trip times."""
         self._keep_samples_of(set())
         self.usual_ms = 0.0
 
@@ -149,7 +151,8 @@ class PeerDelays:
     def _witnesses(self) -> list[NodeId]:
         """Returns the peers with which suspects are compared: one member on each of a few other machines in this data centre.
 
-        Members on this machine do not use its network link, so they serve only if there is no other machine.
+        Probes to members on this machine do not cross the network. So those members are chosen only if there is no other
+        machine.
         """
         members = self._topology.members
         nearby = {node: machine_of(members[node]) for node in members if node not in self._topology.distant}

@@ -37,7 +37,9 @@ PUBLISH_SAVES = 3 * (PUBLISHED_DISK_MARKS + 1)
 
 
 class DiskMarkFile(Protocol):
-    """The file in which a node keeps its own disk marks and those of its peers."""
+    """The file in which a node keeps its own disk marks and those of its peers. A *disk mark* is a value of a counter that
+    each member saves every few seconds. An old copy of a data directory is recognised by lacking the latest one.
+    """
 
     @property
     def lineage(self) -> Lineage:
@@ -55,14 +57,17 @@ class _Waiter(NamedTuple):
 
 
 class DiskMarks:
-    """Saves this node's disk marks, tells them to its peers, and stores theirs.
+    """Saves this node's disk marks, tells them to its peers, and stores the peers' disk marks.
 
-    A disk mark is a counter that rises every few seconds, and so exposes an old copy of a data directory. A *run* is an
-    unbroken series of them. Nothing happens before `start`, or before all members can read disk marks (T6).
+    A *disk mark* is a value of a counter that each member raises and saves every few seconds. An old copy of a data directory
+    is recognised by lacking the latest one. A *run* is an unbroken series of disk marks that one process makes. Disk marks
+    are *in force* after `start`, once all members run a release that can read them (T6). Before that, none are made.
     """
 
     def __init__(self, peers: Peers, topology: Topology, conditions: Conditions, compute: Callable[..., None]) -> None:
-        """Takes `compute`, which runs a function in a worker thread, and calls back with its error or None."""
+        """Sets up the state, without any disk marks yet. `compute` runs a function in a worker thread, and then calls a
+        callback with the function's exception or None.
+        """
         self._may_begin = False  # The node has tried all members, and none of them doubts it.
         self._peers = peers
         self._topology = topology
@@ -91,7 +96,8 @@ class DiskMarks:
     def start(self, file: DiskMarkFile, random_bytes: Callable[[int], bytes]) -> None:
         """Takes the saved disk marks from `file`, and starts the timer that makes new ones.
 
-        `random_bytes` must not depend on the memory of the process, which a snapshot may bring back.
+        `random_bytes` makes the ids of runs. It must not keep its state in the process's memory, because a machine that is
+        restored from a snapshot would then repeat an id.
         """
         self._file = file
         self._random_bytes = random_bytes
@@ -105,17 +111,21 @@ class DiskMarks:
 
     @property
     def lineage(self) -> Lineage:
-        """Returns the saved history of this directory, with the newest disk marks of the others."""
+        """Returns the history of this node's saved disk marks, together with the newest known disk mark of each other member."""
         return self._saved.knowing(dict(self._known))
 
     @property
     def known(self) -> dict[NodeId, DiskMark]:
-        """Returns the last disk mark of each member, and that of this node if its run has begun."""
+        """Returns the last known disk mark of each member. This node's own entry is NO_DISK_MARK until this process has begun
+        a run.
+        """
         return self._known | {self._peers.me: self._saved.last if self._witnesses else NO_DISK_MARK}
 
     @property
     def publish_ms(self) -> float:
-        """Returns how long `publish` may take on any member, if the slowest disk stays as it is."""
+        """Returns an estimate of the longest time that a call of `publish` takes on any member. The estimate follows from the
+        slowest of the members' last saves.
+        """
         return PUBLISH_SAVES * (max(self._save_took_ms.values()) + self._gap_ms) if self._save_took_ms else 0.0
 
     @property
@@ -129,8 +139,10 @@ class DiskMarks:
     def publish(self, then: Callable[[], None], asker: Hashable) -> None:
         """Makes new disk marks, and calls `then` when all other members have stored them.
 
-        From then on, every member refuses a copy of this directory from before the call, which tombstone collection needs
-        (V8). The call replaces an unfinished call with the same `asker`. If disk marks are not in force, or there is no other
+        From then on, every member refuses any copy of this node's data directory that was made before the call. Tombstone
+        collection needs that, because such a copy could bring deleted keys back (V8).
+
+        The call replaces an unfinished call with the same `asker`. If disk marks are not in force, or there is no other
         member, it calls `then` at once.
         """
         if not self.is_in_force or len(self._topology.members) == 1:
@@ -142,7 +154,9 @@ class DiskMarks:
         self._changed.notify()
 
     def ask(self, link: Link) -> int:
-        """Sends this node's last disk mark over a link. Returns the number of this question, which the answer repeats."""
+        """Sends this node's last disk mark over a link, and asks the peer for a reply. Returns the serial number of the
+        request, which the reply repeats.
+        """
         self._number += 1
         disk_mark = self._saved.last if self._witnesses else NO_DISK_MARK
         awaited = (self._first, *(each.counter for each in self._waiters.values()))
@@ -208,9 +222,8 @@ class DiskMarks:
             self._changed.notify()
 
     def _go_on(self) -> float:
-        """Tells peers the last disk mark, ends the calls of `publish` that are done, and begins a save if one is due.
-
-        Returns the time at which it has to run again.
+        """Sends this node's last disk mark to the peers that need it, and begins a save if one is due. It also calls back the
+        callers of `publish` whose disk marks all members have stored. Returns when to call this again.
         """
         peers = self._peers
         now_ms = self._peers.now.now_ms
@@ -235,10 +248,12 @@ class DiskMarks:
         return self._save_ms if now_ms < self._save_ms < self._tick_ms else self._tick_ms
 
     def _next_witnesses(self) -> list[Link]:
-        """Returns the witnesses for the next disk mark, or [] if no disk mark may be made yet.
+        """Returns the witnesses of the run to which this node's next disk mark will belong, or [] if no disk mark may be made
+        yet. The *witnesses* of a run are the links that were up when the run began.
 
-        The *witnesses* of a run are the links that were up when it began. The present run goes on if one of its witnesses has
-        answered. A new run, with the present links, begins only when all old witnesses are gone, and a majority has answered.
+        The present run continues if a peer has answered over one of its witnesses since the last disk mark. A new run can
+        begin only when all old witnesses are down, and a majority of the cluster or of this data centre has answered. The
+        present links are then its witnesses.
         """
         peers = self._peers
         if any(self._answered.get(link.peer) is link for link in self._witnesses):
@@ -251,7 +266,9 @@ class DiskMarks:
         return list(links.values()) if may_begin_run(peers.me, answered, datacenter_of) else []
 
     def _save(self) -> None:
-        """Begins to save the file in a worker, if a new disk mark of this node is due, or if those of peers have to be stored."""
+        """Begins to write the file of disk marks in a worker thread. It does so only if a new disk mark of this node is due,
+        or if disk marks of peers have to be stored.
+        """
         assert self._file is not None
         lineage = self.lineage
         witnesses = self._next_witnesses() if self._wanted > lineage.last.counter else []
@@ -267,7 +284,10 @@ class DiskMarks:
             self._compute(partial(self._file.save, lineage), partial(self._finish_save, lineage, witnesses))
 
     def _finish_save(self, lineage: Lineage, witnesses: list[Link], error: BaseException | None) -> None:
-        """Puts the saved disk marks in force and answers the peers that wait for them, or reports that the save has failed."""
+        """Handles the end of a write of `lineage` to the file of disk marks. After a success, this node may tell its new disk
+        mark, and it answers the peers that wait for their disk marks to be stored. After an OSError, it shows a warning in
+        the node's status.
+        """
         self._is_saving = False
         self._changed.notify()
         if isinstance(error, OSError):

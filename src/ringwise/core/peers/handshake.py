@@ -20,7 +20,9 @@ from ringwise.core.turn_clock import TurnClock
 
 
 class Handshake:
-    """Makes this node's Hello, the first frame on a link, and checks the Hellos of peers."""
+    """Makes this node's Hello, the first message on a link between two nodes, and checks the Hellos of peers. An *epoch* is
+    the version number of the cluster's topology.
+    """
 
     def __init__(
         self,
@@ -43,9 +45,10 @@ class Handshake:
         self._now = now
 
     def hello(self) -> Hello:
-        """Returns this node's Hello, the first frame on every link.
+        """Returns this node's Hello.
 
-        It has the epoch that is saved on the disk, because peers rely on that (`Paxos.has_document`).
+        The Hello has the last epoch that this node has saved to disk, which may not be the newest that it knows. Peers take
+        that epoch as proof that this node will still have that topology after a crash (`Paxos.has_document`).
         """
         document = self._topology.document
         cluster = document.cluster if document is not None else b""
@@ -65,9 +68,10 @@ class Handshake:
         )
 
     def check_hello(self, hello: Hello, link: Link | None = None) -> str | Copy | None:
-        """Returns why the link of a peer's Hello has to be closed, or None if it is accepted.
+        """Checks a peer's Hello. Returns the reason to close the link, or None if the peer is accepted.
 
-        From an accepted Hello, this node learns the peer's format, epoch and stamp.
+        From an accepted Hello, this node learns the peer's epoch, and the newest data format that the peer can read. It also
+        advances its hybrid logical clock to the peer's timestamp.
         """
         if hello.version != messages.PROTOCOL_VERSION:
             return f"it speaks protocol version {hello.version}, this node {messages.PROTOCOL_VERSION}: {UPGRADE}"

@@ -22,11 +22,15 @@ from ringwise.core.peers.messages import Hello, NodeId
 
 
 class Introduction:
-    """Keeps a node that has moved to a new address from linking with its cluster, until it is clear that it belongs there.
+    """Keeps a node that starts at a new address from linking with its cluster, until there is proof that the node is meant to
+    be in that cluster.
 
-    The proof is called an *introduction*: a seed is an established member or has a link to one, or an established member
-    dials this node. A member is *established* if it runs at its address in the topology document. The class bars nobody
-    before `require`. It gets only Hellos that the copy guard has accepted.
+    The proof is called an *introduction*. There are three kinds: a seed node is an established member, a seed node has a link
+    to one, or an established member dials this node. A member is *established* if it runs at the address that the cluster's
+    topology has for it.
+
+    A *Hello* is the first message on a link. The class gets only Hellos that `CopyGuard` has accepted. It refuses no link
+    before `require` is called.
     """
 
     def __init__(self, member: Member, topology: Topology) -> None:
@@ -40,21 +44,22 @@ class Introduction:
 
     @property
     def recorded_address(self) -> tuple[str, int]:
-        """Returns the address that the document has for this node."""
+        """Returns the address that the cluster's topology has for this node."""
         return self._topology.members.get(self._member.id, self._member).address
 
     @property
     def is_pending(self) -> bool:
-        """Returns whether this node still needs an introduction. That also ends when the document has its new address."""
+        """Returns whether this node still needs an introduction. It needs none once the topology has this node's new address."""
         return self._is_required and self.recorded_address != self._member.address
 
     def is_recorded(self, address: tuple[str, int]) -> bool:
         return any(member.address == address for member in self._topology.members.values())
 
     def note_seed(self, hello: Hello) -> None:
-        """Notes the seed's own process, and the processes to which it has links, from the seed's Hello.
+        """Remembers the process ids in a seed node's Hello: that of the seed, and those of the peers to which the seed has
+        links.
 
-        If the seed is an established member itself, this node no longer needs an introduction.
+        If the seed is an established member, this node no longer needs an introduction.
         """
         if hello.origin is not None and hello.node != self._member.id:
             self._known_to_seeds[hello.node] = {hello.origin.process, *hello.origin.linked.values()}
@@ -78,7 +83,10 @@ class Introduction:
         return not self._is_required
 
     def _is_established(self, hello: Hello) -> bool:
-        """Returns whether the sender is another member at a recorded address, which waits for no introduction itself."""
+        """Returns whether the sender of a Hello is an established member other than this node. A sender at another member's
+        address in the topology also counts, if it already has links to members. Such a sender is not waiting for an
+        introduction itself.
+        """
         if hello.origin is None or not hello.cluster or hello.node == self._member.id:
             return False
         address = hello.host, hello.peer_port

@@ -70,8 +70,11 @@ class _Reader:
 
 
 class KeptReplies:
-    """Keeps long replies for the clients of other nodes and sends them piece by piece, and reads such replies from other
-    nodes.
+    """Transfers long replies piece by piece, from the node that has run a command to the node of the client. It implements
+    both sides.
+
+    The first node keeps the reply's *source*, a function that produces the next piece. It sends a *ticket* instead of the
+    reply. The client's node then asks for each piece with that ticket.
     """
 
     def __init__(self, peers: Peers, timeout_ms: float, started_ms: int) -> None:
@@ -96,10 +99,11 @@ class KeptReplies:
         self.kept.pop(ticket_in(ticket).name, None)
 
     def serve(self, link: Link, message: GetPiece) -> None:
-        """Sends another node the next piece of a kept reply, or an error if the reply is gone.
+        """Answers another node's request for the next piece of a kept reply. It sends an error if the reply is no longer
+        kept.
 
-        Every request restarts the time for which the reply is kept. A request whose number is not that of the next piece does
-        nothing else, and gets no answer.
+        Every request restarts the timeout after which the reply is dropped. A request for any piece but the next one does
+        only that, and gets no answer.
         """
 
         def send(piece: bytes | Failure) -> None:
@@ -148,9 +152,11 @@ class KeptReplies:
         then(piece)
 
     def _check(self) -> float:
-        """Drops the replies that nobody asks for, fails the readers that get no answer, and renews the replies still wanted.
+        """Handles the timeouts of both sides, and returns the time of the next check.
 
-        Returns the time of the next check.
+        It drops the kept replies for which no node has asked lately. It fails this node's requests for pieces if they are
+        overdue or their link is gone. It also asks other nodes to go on keeping the replies that this node's clients still
+        want.
         """
         now_ms = self._now.now_ms
         old_ms = now_ms - KEPT_TIMEOUTS * self._timeout_ms * self._now.slowness

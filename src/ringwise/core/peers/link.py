@@ -10,7 +10,9 @@ from ringwise.core.peers.messages import Answer, NodeId
 
 
 class Link(Protocol):
-    """A connection to a peer. Frames that a turn adds to `outbox` are sent at its end, in their order."""
+    """A connection to a peer. `outbox` collects encoded messages during a *turn*, one iteration of the event loop. They are
+    sent in order at the end of that turn.
+    """
 
     peer: NodeId
     outbox: list[bytes]
@@ -33,15 +35,17 @@ class Link(Protocol):
 
 
 class Receiver(Protocol):
-    """Gets the answers to its requests."""
+    """An object that has sent requests to peers, and gets their answers."""
 
     def answer(self, link: Link, message: Answer) -> None:
-        """Handles an answer, which may be partial. Ignores one of an unexpected type."""
+        """Handles a peer's answer, which may cover only a part of the request. Ignores an answer of an unexpected type."""
         ...
 
 
 class Request:
-    """A request that was sent to a peer with a deadline. It receives the answers, or is told that none will come."""
+    """A request that was sent to a peer with a deadline. This object receives the peer's answers, or is told that none will
+    come.
+    """
 
     __slots__ = ()
 
@@ -53,11 +57,11 @@ class Request:
 
     @property
     def origin_id(self) -> int:
-        """Returns the id that this request's operations got when they began, such as that of their batch. By default, it is
-        `id`.
+        """Returns the request id that was assigned when the work behind this request began. By default, that is `id`. A
+        request that is sent later for a batch of operations returns the id of the batch.
 
-        Tombstone collection waits for all operations that began up to some id, so it has to count a request that is sent
-        later for them (V8).
+        Tombstone collection waits for all work that began up to some id. This property lets it wait for such later requests
+        too (V8).
         """
         return self.id
 
@@ -73,14 +77,18 @@ class Request:
 
     @abstractmethod
     def answer(self, link: Link, message: Answer) -> None:
-        """Handles an answer of the peer, which may be partial. Ignores an answer of an unexpected type."""
+        """Handles an answer of the peer, which may cover only a part of the request. Ignores an answer of an unexpected type."""
 
     def lost(self, peer: NodeId) -> None:
         """Handles the news that the peer will not answer, because the link broke or the request was not sent in time."""
 
     def not_sent(self, peer: NodeId) -> None:
-        """Handles the news that the request, which has waited for room at the peer, will never leave this node."""
+        """Handles the news that the request will never be sent. It was still in this node's queue for the peer when the peer
+        became unavailable.
+        """
         self.lost(peer)
 
     def forgotten(self, peer: NodeId) -> None:
-        """Handles the news that the answer is no longer awaited, because the peer was silent for two request timeouts."""
+        """Handles the news that this node has stopped waiting for the answer, because the request was unanswered for two
+        request timeouts.
+        """

@@ -24,9 +24,10 @@ class MemberClients:
         self._answer: Callable[[Connections], tuple[int, str]] = lambda _: (0, "")
 
     def serve(self, answer: Callable[[Connections], tuple[int, str]]) -> None:
-        """Sets the function that answers other members, once the server runs.
+        """Sets `answer` as the function that answers other members' questions about this node's client connections.
 
-        `answer` returns how many connections match, and their lines as CLIENT LIST shows them.
+        `answer` gets a filter and an action. It returns how many connections match the filter, and their lines as CLIENT LIST
+        shows them.
         """
         self._answer = answer
 
@@ -34,9 +35,10 @@ class MemberClients:
         self._peers.post(link, encode(ClientsReply(message.id, *self._answer(message.connections))))
 
     def ask(self, connections: Connections, done: Done) -> None:
-        """Asks the other members that are up about matching connections.
+        """Asks the other members that are up about their client connections that match the filter `connections`.
 
-        When all have answered, or after a request timeout, `done` gets the answers and whether any is missing.
+        It calls `done` when all have answered, or after a request timeout. `done` gets the answers, and whether any answer is
+        missing.
         """
         peers = self._peers
         members = peers.up(self._topology.members)

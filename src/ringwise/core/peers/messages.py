@@ -352,7 +352,9 @@ class GetDigests(_Request, frozen=True, tag=12):
 
 
 class DigestsReply(Answer, frozen=True, tag=13):
-    """All rows below `end`, in no order, and their digests in one string."""
+    """Lists the keys that a replica has in a requested range up to `end`, in no order, each with a checksum (*digest*) of its
+    record. `digests` has the digests concatenated, in the order of `row_keys`.
+    """
 
     end: int
     row_keys: list[bytes]
@@ -1005,12 +1007,14 @@ decode = _message_decoder.decode  # for the body of a frame
 
 
 def encode_large(write: Write) -> LargeFrame:
-    """Encodes a write as a frame in several pieces, so that its large chunk is not copied."""
+    """Encodes a Write message for sending to a peer. The result consists of several buffers, so that the large payload
+    `write.chunk` is not copied.
+    """
     body = _encode(msgspec.structs.replace(write, chunk=b""))
     tail = _encode(write.owner)
     return LargeFrame(body[: -len(tail) - len(_encode(b""))], bytes_header(write.chunk), write.chunk, tail)
 
 
 def encode(message: Message) -> bytes:
-    """Encodes a message as a frame."""
+    """Encodes a message for sending to a peer, with its length and a checksum in front."""
     return frame(_encode(message))

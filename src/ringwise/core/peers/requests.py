@@ -30,9 +30,14 @@ OVERDUE_SHARE = 0.05  # of a request timeout: between two looks at a peer that h
 
 
 class Peers:
-    """This node's links to the other members: it sends requests, hands answers to them, and knows which members are up.
+    """This node's links to the other members. It sends requests, passes each answer to its request, and knows which members
+    are up.
 
-    A peer is *late* while its oldest unanswered request is past the deadline. Large requests wait in a *window* (window.py).
+    A *frame* is an encoded message. Frames are sent at the end of the *turn*, the present iteration of the event loop. Each
+    peer has a flow-control *window*, which queues large requests while too many bytes are unanswered (window.py).
+
+    A peer is *late* while its oldest unanswered request is past the deadline, or while it ignores probes. A peer is *dead* if
+    gossip says that it has failed or left. A peer is *up* if it is connected, and neither late nor dead.
     """
 
     # What each request uses. Python finds attributes more slowly if more than 30 of them are not in slots.
@@ -81,7 +86,7 @@ class Peers:
         self._slow_answers: defaultdict[NodeId, deque[tuple[float, float]]] = defaultdict(lambda: deque(maxlen=8))
 
     def next_id(self) -> int:
-        """Returns a new request id, which is unique in this run of the node."""
+        """Returns a request id that this process has not used before."""
         self.last_id += 1
         return self.last_id
 
@@ -94,7 +99,9 @@ class Peers:
         return bool(self._outstanding.get(peer))
 
     def has_pending(self, last_id: int) -> bool:
-        """Returns whether a request with an id up to `last_id` is unanswered, or still waits to be sent."""
+        """Returns whether any request is still queued or unanswered whose work began with a request id up to `last_id`
+        (`Request.origin_id`). Requests without a deadline do not count.
+        """
         sent = (request for requests in self._outstanding.values() for request in requests.values())
         return any(request.origin_id <= last_id for request in sent) or any(
             window.has_request(last_id) for peer in self._queues for window in self._windows[peer]
@@ -112,7 +119,9 @@ class Peers:
         link.outbox.append(frame)
 
     def post_over_any_link(self, peer: NodeId, message: Message) -> None:
-        """Sends a message over a link that either side dialled. If none is ready, the message is lost."""
+        """Sends a message to a peer over a link that either node has dialled. The message is lost if no such link is open and
+        has room in its buffer.
+        """
         for link in (self.links.get(peer), self.incoming.get(peer)):
             if link is not None and link.ready():
                 self.post(link, encode(message))
@@ -164,11 +173,12 @@ class Peers:
         self._timer.after(self._quiet_ms)
 
     def congested(self, slow: Container[NodeId] = ()) -> bool:
-        """Returns whether the requests for some live peer are so backed up that the node should stop reading from clients
-        that send much.
+        """Returns whether so many requests are backed up for some live peer that this node should stop reading from its
+        busiest clients.
 
-        Writes to another data centre do not count, because clients here do not wait for them (R10). Nor do writes to one of
-        the `slow` members, if no operation waits for the answer to its oldest request any more (R6).
+        Two kinds of backed-up writes do not count, because no client waits for them. The first are writes to another data
+        centre (R10). The second are writes to a member in `slow`, if no operation needs the answer to that member's oldest
+        request any more (R6).
         """
         high = self._config.queue_bytes_high
         for peer in self._with_windows - self._unavailable:
@@ -206,10 +216,12 @@ class Peers:
                 self._queues.discard(peer)
 
     def _has_turn(self, peer: NodeId, request: Request, frame: Frame) -> bool:
-        """Returns whether a queued request may be sent now, and if it is a huge one, notes it as the huge request under way.
+        """Returns whether a queued request may be sent now. Only a *huge* request, of HUGE_BYTES or more, to a peer in this
+        data centre may have to wait.
 
-        Within this data centre, requests of HUGE_BYTES or more are sent one at a time. So such a request waits while the last
-        one is unanswered, but at most for WAIT_SHARE of a request timeout.
+        Huge requests are sent one at a time. So a huge request waits while the previous one is unanswered, but at most for
+        WAIT_SHARE of a request timeout. When this method lets a huge request pass, it records that request as the one under
+        way.
         """
         if len(frame) < HUGE_BYTES or peer in self._distant:
             return True
@@ -221,9 +233,10 @@ class Peers:
         return True
 
     def ask_in_background(self, link: Link, request_id: int, receiver: Receiver, frame: bytes) -> None:
-        """Sends a request without a deadline, for work for which the peer may have to read its disk first.
+        """Sends a request without a deadline. This suits requests that may take long, such as those for which the peer has to
+        read its disk.
 
-        The peer never counts as late for it, and the receiver is not told if no answer comes.
+        `receiver` gets the answers, and is not told if none comes. Such a request never makes the peer late.
         """
         self._background[link.peer, request_id] = receiver
         self.post(link, frame)
@@ -233,7 +246,9 @@ class Peers:
         self._background.pop((peer, request_id), None)
 
     def receive(self, link: Link, answer: Answer) -> None:
-        """Hands a peer's answer to the request that asked for it. Ignores the answer if that request has ended."""
+        """Passes a peer's answer to the request with the same id. Ignores the answer if this node no longer waits for that
+        request.
+        """
         # hot path
         peer = link.peer
         if peer in self._outstanding:
@@ -245,7 +260,9 @@ class Peers:
                 receiver.answer(link, answer)
 
     def answered(self, peer: NodeId, request_id: int) -> None:
-        """Ends a request: it is no longer awaited, and frees its room in the peer's window. A slow answer is noted."""
+        """Stops waiting for a request, and frees its room in the peer's window. If the answer was slow, it records the wait
+        for the slow log and for the detection of slow peers.
+        """
         # hot path
         if peer in self._outstanding:
             request = self._outstanding[peer].pop(request_id, None)
@@ -274,7 +291,8 @@ class Peers:
     def waited_ms(self, peer: NodeId, since_ms: float) -> float:
         """Returns for how many milliseconds since `since_ms` this node has been waiting for answers of the peer.
 
-        It counts the peer's last slow answers and its oldest unanswered request.
+        It counts only the waits for the peer's last few slow answers, and for the peer's oldest unanswered request.
+        Overlapping waits count once.
         """
         oldest = next(iter(self._outstanding.get(peer, {}).values()), None)
         waits = [*self._slow_answers.get(peer, ()), *([(oldest.started_ms, self.now.now_ms)] if oldest else ())]
@@ -317,9 +335,10 @@ class Peers:
 
     @property
     def has_just_lost_link(self) -> bool:
-        """Returns whether a link to a peer that was up has broken, or this node has started, within the last request timeout.
+        """Returns whether, within the last request timeout, this node has started or has lost its link to a peer that was up.
 
-        If so, too few reachable owners may be a passing state, and a caller may try again instead of failing at once.
+        If so, the missing links may be back in a moment. A caller that reaches too few replicas may then retry instead of
+        failing at once.
         """
         is_breaking = not all(link.connected() or peer in self._unavailable for peer, link in self.links.items())
         return is_breaking or self.now.now_ms < self._lost_ms + self._config.request_timeout_ms
@@ -342,9 +361,10 @@ class Peers:
         return link is not None and peer not in self._unavailable and link.connected()
 
     def may_answer(self, peer: NodeId) -> bool:
-        """Returns whether a peer has a link and is not called dead, even if it is late.
+        """Returns whether a peer has a link and is not dead, even if it is late.
 
-        After a partition, TCP may take seconds to send again on a link that has stayed open.
+        A late peer may still answer, because after a network partition, TCP can take seconds to resume on a link that has
+        stayed open.
         """
         return peer == self.me or (peer in self.links and peer not in self.dead)
 
@@ -358,7 +378,9 @@ class Peers:
         return doubtful
 
     def is_free(self, peer: NodeId) -> bool:
-        """Returns whether the peer is up, and has room and no queued requests, so that background work delays no request."""
+        """Returns whether background work can send the peer a request without delaying other requests. That is so if the peer
+        is up, no request is queued for it, and the buffer of its link has room.
+        """
         return self.is_up(peer) and peer not in self._queues and (peer == self.me or self.links[peer].ready())
 
     def up(self, owners: Iterable[NodeId]) -> list[NodeId]:
@@ -366,11 +388,11 @@ class Peers:
         return [owner for owner in owners if owner != self.me and self.is_up(owner)]
 
     def _find_late(self) -> float:
-        """Updates which peers are late, because their oldest request is past its deadline. Returns the time of the next
+        """Updates which peers are late, and fails the queued requests of late and dead peers. Returns the time of the next
         check.
 
-        A request that is twice as old is forgotten, because its sender has given up. Otherwise one lost answer would make the
-        peer late as long as the link stands.
+        It also forgets each request that has been unanswered for two request timeouts, because the caller has given up by
+        then. Otherwise one lost answer would keep the peer late as long as the link is open.
         """
         now_ms = self.now.now_ms
         timeout_ms = self._config.request_timeout_ms * self.now.timeout_factor
@@ -410,11 +432,11 @@ class Peers:
         return SOON if self._queues else due_ms
 
     def _waits_for_others(self, peer: NodeId, since_ms: float) -> bool:
-        """Returns whether a peer's overdue requests are explained by its waiting for other nodes, so that it does not count
-        as late.
+        """Returns whether a peer's answers are overdue only because the peer is waiting for other nodes. Such a peer does not
+        count as late.
 
-        That is so if the peer has answered anything since `since_ms`, and all its unanswered requests from before then are
-        `nested`: the peer has to ask other nodes first, as for a forwarded update of a busy key.
+        That is assumed under two conditions. The peer has answered some request since `since_ms`. And all its unanswered
+        requests from before `since_ms` are `nested`, which means that the peer has to ask other nodes before it can answer.
         """
         sent_ms = self._windows[peer][False].sent_ms
         return self.heard_ms.get(peer, -inf) >= since_ms and all(

@@ -42,9 +42,11 @@ class _Texts(dict[bytes, bytes]):
 
 
 class Scripts:
-    """This node's cache of Lua scripts, which it shares with the other members, and what it has learned from their runs.
+    """This node's cache of Lua scripts, which it shares with the other members. It also remembers how each script behaved
+    when it ran.
 
-    `load`, `fetch` and `flush` call back when all members that are up have answered, or are past the deadline.
+    A *group* is a set of keys that are stored and locked together, such as the keys with one hash tag. `load`, `fetch` and
+    `flush` call back when all members that are up have answered, or are past the deadline.
     """
 
     def __init__(self, peers: Peers, topology: Topology, now: TurnClock, later: Callable[[Work], None]) -> None:
@@ -81,9 +83,7 @@ class Scripts:
             self._publishers = {xxh3_64_intdigest(text)}
 
     def has_crossed(self, text: bytes) -> bool:
-        """Returns whether the script has used keys of several groups, such as different hash tags, when a client of this node
-        ran it (R17).
-        """
+        """Returns whether the script has used keys of several groups when a client of this node ran it (R17)."""
         return bool(self._crossing) and xxh3_64_intdigest(text) in self._crossing
 
     def note_crossing(self, text: bytes, written_keys: Sequence[int]) -> None:
@@ -92,8 +92,8 @@ class Scripts:
         self._crossing[xxh3_64_intdigest(text)] = written_keys
 
     def written_keys(self, text: bytes) -> Sequence[int]:
-        """Returns the indexes of the keys that a script on several groups of keys was last noted to write, or () if nothing
-        was noted.
+        """Returns the indexes of the keys that the script wrote, as `note_crossing` last recorded them. That method is called
+        only for scripts that use keys of several groups. For any other script, the result is ().
         """
         return self._crossing.get(xxh3_64_intdigest(text), ())
 

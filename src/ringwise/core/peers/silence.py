@@ -24,14 +24,18 @@ TELL_SHARE = 0.5  # of a request timeout
 
 
 def send_probe(peers: Peers, link: Link, request_id: int, receiver: Receiver, epoch: int) -> None:
-    """Sends a read of no keys, which has no deadline, and which the peer answers at once."""
+    """Sends a peer a probe that tests whether the peer responds. The probe is a read of no keys, so the peer can answer at
+    once. It has no deadline, and `receiver` gets the answer.
+    """
     no_keys = Read(request_id, epoch, False, [], [], [], background=True)
     peers.ask_in_background(link, request_id, receiver, encode(no_keys))
 
 
 @dataclass(eq=False)
 class _Silence(Receiver):
-    """A peer's present silence, and the receiver of the probes that are sent to end it."""
+    """A period in which a peer answers nothing. This object also receives the answers to the probes that are sent to the peer
+    meanwhile.
+    """
 
     link: Link
     id: int  # of its probes
@@ -41,7 +45,7 @@ class _Silence(Receiver):
     probed_ms: float = -inf
 
     def answer(self, link: Link, message: Answer) -> None:
-        """Does nothing, because `Peers.heard_ms` already has the time of any answer, which is all that matters."""
+        """Does nothing. Only the time of the answer matters, and `Peers.receive` has already recorded that time."""
 
 
 class SilentPeers:
@@ -86,7 +90,11 @@ class SilentPeers:
         return due_ms
 
     def _go_on(self, peer: NodeId, silence: _Silence) -> float:
-        """Probes a silent peer, and in due time tells the other members and marks it as silent. Returns when to look again."""
+        """Sends the next probe to a peer that is not answering, if that probe is due. Returns when to call this again.
+
+        After half a request timeout without an answer, it tells the other members about the peer. After a whole timeout, it
+        adds the peer to `Peers.silent`.
+        """
         peers = self._peers
         now_ms = self._now.now_ms
         timeout_ms = self._config.request_timeout_ms * self._now.timeout_factor

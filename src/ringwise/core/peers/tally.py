@@ -19,9 +19,12 @@ from ringwise.core.peers.messages import NodeId
 
 
 class Tally(Struct, eq=False):
-    """Counts which nodes have answered for each operation of a batch, and reports an operation when it has `need` votes.
+    """Counts which nodes have answered for each operation of a batch, and reports an operation when it has a quorum of `need`
+    votes.
 
-    An operation is identified by its *position* in the batch. A node has the same vote at all positions that it is asked for.
+    An operation is identified by its *position*, its index in the batch. A replica's answer is normally one *vote*. Some
+    answers count less, such as that of a node that is still copying its data. A node's answer counts the same for all
+    positions.
     """
 
     _sets: Sequence[Replicas]  # of each position
@@ -39,9 +42,7 @@ class Tally(Struct, eq=False):
         self.positions = range(self.count)
 
     def add(self, node: NodeId, positions: Sequence[int]) -> Sequence[int]:
-        """Counts the answer of a node for these positions. Returns the positions that have reached enough votes by this
-        answer.
-        """
+        """Counts the answer of a node for these positions. Returns the positions that reach their quorum with this answer."""
         # hot path
         if not (self.open and positions):
             return ()
@@ -78,13 +79,15 @@ class Tally(Struct, eq=False):
 
     @property
     def is_uniform(self) -> bool:
-        """Returns whether the batch is still counted as a whole: all positions have had the same answers, and `close` has
-        ended none.
+        """Returns whether one count still serves for the whole batch. That is so while every answer has covered all
+        positions, and no position was closed with `close`.
         """
         return not self._lacking
 
     def _known(self, node: NodeId) -> Collection[int]:
-        """Returns the positions for which a node has answered. A list is first replaced by a set, for quick look-ups."""
+        """Returns the positions for which a node has answered. If they are stored as a list, it converts them to a set, for
+        quick look-ups.
+        """
         positions = self._answers[node]
         if isinstance(positions, list):
             positions = self._answers[node] = set(positions)
@@ -117,9 +120,10 @@ class Tally(Struct, eq=False):
 
 
 def new_positions(missing: set[int], positions: Sequence[int]) -> list[int]:
-    """Removes the answered `positions` from `missing`, and returns those that were in it. An empty `positions` means all.
+    """Removes `positions` from the set `missing`, and returns those that were in the set. A position is the index of an
+    operation in a batch. `positions` has those that a peer has just answered, and an empty list means all.
 
-    The check is necessary because a frame may arrive twice, and then a position is answered twice.
+    An answer may arrive twice. The result leaves out such repeats, so that the caller counts each position once.
     """
     fresh = [position for position in dict.fromkeys(positions or sorted(missing)) if position in missing]
     missing.difference_update(fresh)

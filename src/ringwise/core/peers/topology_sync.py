@@ -12,9 +12,10 @@ from ringwise.core.peers.requests import Peers
 
 
 def sync_topology(peers: Peers, topology: Topology, link: Link, reasons: Container[int]) -> None:
-    """Brings the topologies of this node and a peer into line, after the peer has refused a request for these `reasons`.
+    """Exchanges the cluster's topology with a peer that has refused a request for these `reasons`.
 
-    For BEHIND, it sends the peer this node's document. For STALE, it asks for the peer's document. Other reasons are ignored.
+    BEHIND means that the peer's topology is older, so this node sends its own. STALE means that this node's topology is
+    older, so this node asks for the peer's. Other reasons are ignored.
     """
     if BEHIND in reasons and topology.document is not None:
         peers.post(link, encode(Learn(topology.document.encode())))

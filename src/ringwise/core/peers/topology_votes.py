@@ -14,9 +14,10 @@ from ringwise.core.status_conditions import Conditions
 
 
 class TopologyVotes:
-    """Sends the messages of the topology's Paxos, each only after the state behind it is on the disk.
+    """Sends the Paxos messages by which the members agree on changes of the topology. A message is sent only after the Paxos
+    state that it reports is on the disk.
 
-    `compute` runs a function in a worker thread, and calls back with its error or None.
+    `compute` runs a function in a worker thread, and then calls a callback with the function's exception or None.
     """
 
     def __init__(
@@ -38,7 +39,9 @@ class TopologyVotes:
         topology.saved_epoch = topology.epoch
 
     def send(self) -> None:
-        """Sends the messages of Paxos when its state is on the disk (T3). A worker saves it, because a sync may take long."""
+        """Sends the waiting Paxos messages. If the Paxos state has changed, a worker thread first saves it to disk, and the
+        messages leave afterwards (T3). Does nothing while such a save is under way.
+        """
         paxos = self._paxos
         if self._saving or not (paxos.dirty or paxos.outbox):
             return

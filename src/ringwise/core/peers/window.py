@@ -42,25 +42,30 @@ class Window:
         return bool(self._queue)
 
     def has_room(self) -> bool:
-        """Returns whether one more request may be sent. Its size does not matter, because even the largest has to pass."""
+        """Returns whether one more request may be sent. The size of that request is ignored, because otherwise a request
+        larger than the window could never be sent.
+        """
         return self.sent_bytes < self._bytes_max and not self._pause_runs
 
     @property
     def first(self) -> tuple[Request, Frame]:
-        """Returns the oldest request in the queue and its frame, without removing them."""
+        """Returns the oldest request in the queue and its encoded message, without removing them."""
         return next(iter(self._queue.values()))
 
     def pause(self) -> None:
-        """Makes the window report no room for the next PAUSE_RUNS runs of the timers, so that small requests go first."""
+        """Holds back the queued requests for a moment, so that small requests go first. `has_room` returns False until a
+        timer has called `shorten_pause` PAUSE_RUNS times.
+        """
         self._pause_runs = PAUSE_RUNS
 
     def shorten_pause(self) -> None:
         self._pause_runs = max(0, self._pause_runs - 1)
 
     def is_congested(self, queued_bytes_high: int) -> bool:
-        """Returns whether at least `queued_bytes_high` bytes are queued, or three times the window's size is unanswered.
+        """Returns whether at least `queued_bytes_high` bytes are queued, or whether the unanswered bytes have reached three
+        times their limit.
 
-        So much is unanswered only if a request is huge. A node works on such a request for tens of milliseconds, so with
+        Only a huge request can exceed the limit that far. A node works on a huge request for tens of milliseconds. With
         several under way, a small request would be delayed at every node that it passes.
         """
         return self.queued_bytes >= queued_bytes_high or self.sent_bytes >= 3 * self._bytes_max
@@ -70,7 +75,7 @@ class Window:
         return not self._keys.keys().isdisjoint(row_keys)
 
     def has_request(self, last_id: int) -> bool:
-        """Returns whether a request with an id up to `last_id` waits in the queue."""
+        """Returns whether the queue has a request whose work began with a request id up to `last_id` (`Request.origin_id`)."""
         return any(request.origin_id <= last_id for request, _ in self._queue.values())
 
     def enqueue(self, request: Request, frame: Frame) -> None:
@@ -87,11 +92,13 @@ class Window:
         self.sent_bytes += size
 
     def sent_ms(self, request: Request) -> float:
-        """Returns the time at which a request was sent, which is later than its start if it has waited in the queue."""
+        """Returns the time at which a request was sent. That is later than `request.started_ms` if the request has waited in
+        the queue.
+        """
         return self._sent.get(request.id, (0, request.started_ms))[1]
 
     def end(self, request_id: int) -> None:
-        """Removes a request from the window, whether queued or sent, because it was answered or is about to be sent again."""
+        """Removes a queued or sent request from the window, so that its bytes no longer count. Ignores an unknown id."""
         self.sent_bytes -= self._sent.pop(request_id, (0, 0.0))[0]
         if request_id in self._queue:
             self._remove(request_id)

@@ -41,14 +41,17 @@ class Subscriber(Protocol):
         """Sends an encoded message to the subscriber's client. It must not change any subscription before it returns."""
 
     def hears_events_of(self, label: str) -> bool:
-        """Returns whether the subscriber's user may get the key events of the bucket with this label (P5)."""
+        """Returns whether the subscriber's user is permitted to get the keyspace notifications of a bucket (P5). `label` is
+        the text that identifies the bucket in channel names, as in `__keyspace@<label>__`.
+        """
 
 
 class Broker:
     """Delivers published messages to this node's subscribers, and exchanges messages and subscriptions with each peer.
 
     A *feed* is the ordered exchange with one peer. A *topic* is a channel, a pattern or a shard channel. A peer is *silent*
-    if it has acknowledged nothing for a request timeout.
+    if it has acknowledged nothing for a request timeout, and *dead* if gossip says so. A *key event* is a keyspace
+    notification. Its channel names the key's bucket by a *label*, as in `__keyspace@<label>__`.
     """
 
     def __init__(self, peers: Peers, topology: Topology, now: TurnClock, config: NodeConfig, started_ms: int) -> None:
@@ -82,7 +85,9 @@ class Broker:
         self._announce(topic)
 
     def unsubscribe(self, subscriber: Subscriber, topic: bytes) -> None:
-        """Removes a subscriber from a topic to which it has subscribed, and tells the peers the new count."""
+        """Removes a subscriber from a topic to which it has subscribed, and tells the peers how many subscribers of the topic
+        remain on this node.
+        """
         del self._subscribers[topic][subscriber]
         self._announce(topic)
 
@@ -187,7 +192,7 @@ class Broker:
         return sum(self.total(counts[topic]) for topic in self.subscriptions.matching(channel, sharded))
 
     def total(self, counts: Mapping[NodeId, int]) -> int:
-        """Returns the sum of the subscriber counts of all nodes that are not dead."""
+        """Returns the sum of `counts`, which has a number of subscribers for each node. Dead nodes are left out."""
         dead = self._peers.dead
         return sum(count for node, count in counts.items() if node not in dead) if dead else sum(counts.values())
 
@@ -201,17 +206,17 @@ class Broker:
 
     @property
     def dropped(self) -> int:
-        """Returns how many messages were given up because a member could not be reached, whether that member had subscribers
-        or not.
+        """Returns how many messages this node has given up sending to peers that were unreachable or too far behind. A
+        message counts once for each such peer, even if that peer had no subscriber for it.
         """
         return sum(feed.dropped for feed in self._feeds.values())
 
     def _deliver_all(self, topics: Iterable[bytes], message: Published, waited_ms: float) -> None:
-        """Delivers a message to this node's subscribers of these topics, unless it is an `expired` event that another owner
-        has already reported.
+        """Delivers a message to this node's subscribers of these topics. It drops a repeated `expired` event, which arises
+        when several replicas of a key report the same expiry.
 
-        The message has waited for `waited_ms` at its sender. Clients that have subscribed well after its publication do not
-        get it.
+        `waited_ms` is how long the message was queued at the publisher's node. Clients that subscribed well after the message
+        was published do not get it.
         """
         now_ms = self._now.now_ms
         event = message.event
@@ -232,8 +237,8 @@ class Broker:
     ) -> None:
         """Pushes a message to this node's subscribers of a topic, except those that subscribed after `published_ms`.
 
-        Subscribers on the cluster port get it only if `on_all_ports` is true. A key event goes only to users who may see its
-        bucket.
+        Subscribers on the port for Redis Cluster clients get the message only if `on_all_ports` is true. A key event goes
+        only to users who may see the key's bucket.
         """
         parts = [_KINDS[topic[:1]], *([topic[1:]] if topic.startswith(PATTERN) else []), channel, message]
         encoded: dict[int, bytes] = {}
@@ -249,10 +254,10 @@ class Broker:
     # -- peers
 
     def receive(self, link: Link, frame: FeedFrame) -> None:
-        """Handles a peer's frame: applies its changes of subscriptions, delivers its messages, and resumes the clients that
-        have waited for its acknowledgement.
+        """Handles what a peer's feed has sent. It applies the peer's changes of subscriptions, and delivers the peer's
+        published messages. It also resumes the clients that have waited for the peer's acknowledgement.
 
-        The sender may be a member that this node has not heard of yet. Frames of former members are ignored.
+        The sender may be a member that this node has not heard of yet. Former members are ignored.
         """
         if link.peer not in self._topology.former:
             self.meet_members()
@@ -267,18 +272,19 @@ class Broker:
         self._deliver_all(filter(self.has_subscribers, topics), message, waited_ms)
 
     def paused(self) -> None:
-        """Asks all peers for their subscriptions again, and restarts their timeouts, because this node has not run for a
-        while.
+        """Handles the news that this node's process was suspended for a while. It asks all peers for their subscriptions
+        again, and restarts the timeouts after which they count as silent.
         """
         for feed in self._feeds.values():
             feed.resume()
         self._note(self._feeds.values())
 
     def hold(self, is_held: bool) -> None:
-        """Stops sending frames and confirming subscriptions while `is_held` is true, and resumes both afterwards.
+        """Suspends sending to peers and confirming subscriptions to clients if `is_held` is true, and resumes both if it is
+        false.
 
-        So no subscriber of key events is confirmed while writes that began without events are still under way
-        (core/events/audience.py).
+        The caller suspends them while key events are being turned on. Writes that began earlier publish no events, so a
+        subscription must not be confirmed until those writes have finished (core/events/audience.py).
         """
         if self._is_held and not is_held:
             self._peers.turn.asked |= turn_end.MESSAGES
@@ -291,8 +297,8 @@ class Broker:
         return self._config.request_timeout_ms * self._now.slowness
 
     def _check_feeds(self) -> float:
-        """Runs the timers of all feeds, and asks a peer for its subscriptions again if it has come or gone. Returns when to
-        run next.
+        """Handles the timeouts of all feeds, and returns when to call this again. If a peer has gone down or come back since
+        the last call, it asks that peer for its subscriptions again.
         """
         if not self._feeds and not self._epoch:
             return inf
@@ -327,8 +333,8 @@ class Broker:
             self._timer.wake()
 
     def _note(self, feeds: Iterable[Feed]) -> None:
-        """Schedules the feeds for sending at the end of the turn, and updates the list of peers whose subscriptions are
-        unknown.
+        """Schedules these feeds for sending at the end of this iteration of the event loop. It also updates the list of peers
+        whose subscriptions are unknown.
         """
         for feed in feeds:
             self.due[feed] = None
@@ -341,8 +347,8 @@ class Broker:
                 self.subscriptions.on_listener()
 
     def _release(self) -> None:
-        """Resumes the clients whose wait has ended: for the confirmation of a subscription, for a delivery, or for the end of
-        congestion.
+        """Resumes the waiting clients that may now continue. A client waits until the peers have acknowledged its
+        subscription, until the peers have got its messages, or until slow peers have caught up with the publishers.
         """
         while self._confirmations and self._is_acknowledged(self._confirmations[0][0]):
             self._confirmations.popleft()[1](None)

@@ -46,8 +46,11 @@ class Feed:
     """Exchanges subscriptions and published messages with one peer, in order and at most once.
 
     Both travel in batches, which are numbered within a *session*. A new session begins when either node restarts, or after a
-    long silence. `run` is a number that differs for each start of this node. `own` has the number of this node's subscribers
-    for each topic.
+    long silence. A *frame* is what one node sends the other at a time: an acknowledgement, and at most one batch. The peer is
+    *silent* if it has acknowledged nothing for a request timeout.
+
+    `run` is a number that differs for each start of this node. `own` has the number of this node's subscribers for each
+    channel or pattern.
     """
 
     def __init__(
@@ -94,8 +97,9 @@ class Feed:
     def is_known(self) -> bool:
         """Returns whether this node knows all subscriptions that the peer has confirmed to its clients.
 
-        That needs the peer's answer to this node's latest request for them. This node must also know a topology as new as the
-        peer's at that answer, so that it has a feed for each member that the peer knew.
+        That has two conditions. The peer must have answered this node's latest request for its subscriptions. And this node's
+        topology must be at least as new as the peer's was when it answered, so that this node has a feed for each member that
+        the peer knew.
         """
         return self._answered == self._asked and self.epoch >= self._answer_epoch
 
@@ -105,7 +109,9 @@ class Feed:
 
     @property
     def settled(self) -> int:
-        """Returns how many messages, counted from the feed's first, the peer has delivered or will never get."""
+        """Returns how many of the messages added to this feed need no more sending, counted from the oldest. Each of them was
+        acknowledged by the peer, was dropped, or had no subscriber at the peer.
+        """
         return self._unacknowledged[0].start if self._unacknowledged else self.added - len(self._queue)
 
     def change(self, topic: bytes, count: int) -> None:
@@ -138,8 +144,8 @@ class Feed:
             self._has_news = True
 
     def resume(self) -> None:
-        """Restarts the peer's timeout, and asks for its latest subscriptions, after this node was paused. The silence was not
-        the peer's fault.
+        """Handles the news that this node's process was suspended for a while. It asks the peer for its latest subscriptions.
+        It also restarts the wait for the peer's acknowledgement, because this node could receive none while it was suspended.
         """
         if self._waits_since_ms < inf and not self.is_silent:
             self._waits_since_ms = self._now.now_ms
@@ -204,10 +210,10 @@ class Feed:
             deliver(message, frame.sent_ms - message.at_ms)
 
     def _join(self, frame: FeedFrame) -> bool:
-        """Returns whether the frame belongs to the present session, after moving to the peer's session if that has a greater
-        number.
+        """Returns whether a received frame belongs to the present session. If the frame's session has a greater number, this
+        node first switches to that session.
 
-        If the frame shows that either node has restarted, it begins a new session, and returns False.
+        If the frame shows that either node has restarted, this node begins a new session, and the result is False.
         """
         if frame.session < self._session:
             self._owes_frame = True
@@ -245,11 +251,10 @@ class Feed:
     # -- sending
 
     def make_batches(self, version: int) -> None:
-        """Packs the waiting changes of subscriptions and messages into numbered batches, until WINDOW_BYTES are
-        unacknowledged.
+        """Moves the queued subscription changes and published messages into numbered batches. It stops when the
+        unacknowledged batches reach WINDOW_BYTES. Messages for which the peer has no subscriber are left out.
 
-        `version` is the present version of this node's subscriptions. Messages for which the peer has no subscriber are left
-        out.
+        `version` is the number of changes that this node's subscriptions have had so far.
         """
         room = WINDOW_BYTES - self._unacknowledged_bytes
         while room > 0 and (self._has_news or self._changes or (self._queue and self.is_known)):
@@ -278,9 +283,11 @@ class Feed:
                 self._has_news = False
 
     def frames(self) -> Iterator[FeedFrame]:
-        """Yields a frame for each batch that is due to be sent, or one empty frame if the peer only needs an acknowledgement.
+        """Yields a frame for each batch that is due to be sent, or one frame without a batch if the peer only needs an
+        acknowledgement.
 
-        A silent peer gets one batch at a time, so that its link does not fill with copies.
+        A silent peer gets only the oldest unacknowledged batch, so that repeated sending does not fill the buffer of its
+        link.
         """
         end = min(1, len(self._unacknowledged)) if self.is_silent else len(self._unacknowledged)
         batches: list[FeedBatch | None] = [self._unacknowledged[at].batch for at in range(self._sent, end)]

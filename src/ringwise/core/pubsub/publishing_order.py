@@ -31,20 +31,21 @@ class Exclude(Protocol):
 
 
 def mutex_name(group: bytes) -> bytes:
-    """Returns the name of the mutex that orders the messages which steps on a group of keys publish: the group's name in
-    braces.
+    """Returns the name of the mutex that keeps the messages in order which scripts and transactions publish. There is one
+    mutex for each *group* of keys, such as the keys with one hash tag. The mutex's name is the group's name in braces.
 
-    The name must differ from that of the group's lease. Without the braces, both would be empty in a bucket whose keys all
-    form one group.
+    The group also has a lease, whose name must be different. Without the braces, both names would be empty in a bucket whose
+    keys all form one group.
     """
     return b"{%b}" % group
 
 
 class PublishingOrder:
-    """Queues the steps of this node's clients that publish messages, such as scripts, until this node has the mutex of their
-    group of keys.
+    """Makes subscribers get messages in the order of the steps that published them, on whichever nodes the steps ran. A
+    *step* is an atomic update, such as a script or a MULTI.
 
-    So subscribers get the messages in the order in which the steps have run, on whichever nodes.
+    Each *group* of keys, such as the keys with one hash tag, has a cluster-wide mutex. A step that publishes waits until this
+    node holds the mutex of the step's group.
     """
 
     def __init__(self, exclude: Exclude, broker: Broker) -> None:
@@ -53,9 +54,10 @@ class PublishingOrder:
         self._waiting: dict[tuple[int, bytes, int], list[Callable[[Leave], None]]] = {}  # one for each connection
 
     def enter(self, key: bytes, level: Level, bucket: Bucket, start: Callable[[Leave], None]) -> None:
-        """Calls `start`, now or later, when no step of another node on the key's group can publish.
+        """Calls `start`, now or later, when this node holds the mutex of the key's group.
 
-        `start` gets a function that it must call with the channels to which it has published, once its step has ended.
+        `start` runs the step, and gets a callback as its argument. When the step has finished, `start` must call that
+        callback with the channels to which the step has published.
         """
         name = mutex_name(bucket.group_of(key))
         place = bucket.number, name, level.code

@@ -32,8 +32,10 @@ CANDIDATES = 2  # that are probed besides the named node, so that its successor 
 
 
 class Sentinel:
-    """Chooses the nodes that this node names as master and replica to Sentinel clients, and tells subscribers when they
-    change.
+    """Chooses the nodes that this node names as master and replica to Redis Sentinel clients, and tells subscribers when the
+    choice changes.
+
+    It regularly probes a few other members, the *candidates*. A node is *ready* if it reports that clients should use it.
     """
 
     def __init__(self, peers: Peers, topology: Topology, now: TurnClock, broker: Broker, readiness: Readiness) -> None:
@@ -57,17 +59,19 @@ class Sentinel:
     def ask(self, done: Callable[[Member | None], None]) -> None:
         """Calls `done` with the ready node that clients should use as their master, or with None if no node is ready.
 
-        The call waits only while no candidate is known to be ready, and some have not answered their first probe.
+        `done` is normally called at once. It is called later if no candidate is known to be ready, and some candidates have
+        not answered their first probe yet.
         """
         self._askers.append(done)
         self._is_in_use = True
         self._timer.run()
 
     def replica_of(self, named: Member) -> Member:
-        """Chooses and returns a ready node for the reads of clients, if possible a different node than the master `named`.
+        """Chooses and returns a ready node to name as the replica, which clients use for reads.
 
-        If one node were both, and hung, a client would wait for two timeouts. If the choice changes, subscribers are told
-        that the previous replica is down.
+        If possible, the replica differs from the master `named`. If one node had both roles and hung, a client would wait for
+        two timeouts. When the choice changes, subscribers are told that the previous replica is down, unless that is the
+        master or this node.
         """
         members = self._topology.members
         before = self._replica
@@ -89,8 +93,8 @@ class Sentinel:
         return [] if at is None else members[at + 1 :] + members[:at]
 
     def _go_on(self) -> float:
-        """Probes the candidates if that is due, and chooses the master anew. Returns when to run next, which is never while
-        no client uses Sentinel.
+        """Probes the candidates if that is due, and chooses the master anew. Returns when to call this again, or infinity as
+        long as no client uses Sentinel.
         """
         if not (self._is_in_use or self.events.subscriptions.counts or any(map(self._broker.has_subscribers, _TOPICS))):
             return inf
@@ -153,7 +157,7 @@ class Sentinel:
     def _announce(self, before: Member, after: Member) -> None:
         """Publishes `+sdown` for the old master and `+switch-master` for the new one.
 
-        Most clients wait for the switch, but node-redis hears only `+sdown`.
+        Both are needed: most client libraries react to `+switch-master`, but node-redis reacts only to `+sdown`.
         """
         self.switches += 1
         for name in SERVICE_NAMES:

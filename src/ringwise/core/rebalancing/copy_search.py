@@ -30,8 +30,12 @@ TRIES_MAX = 20  # for a page that the disk does not give back; after that, its s
 
 
 class CopySearch(NodeProtocol):
-    """Goes through this node's records in some slots, and asks the owners whether they have the same records. A subclass says
-    when a search begins, and what becomes of each copy.
+    """Goes through this node's records in some hash slots, and asks the owners of those slots whether they have the same
+    records.
+
+    A *row* is one stored key, which a *row key* names together with its bucket. This node's record of a row is its *copy*.
+    The search handles one *page*, a limited number of rows, at a time. A subclass says when a search begins, and what becomes
+    of each copy.
     """
 
     def __init__(self, shared: SharedState) -> None:
@@ -41,7 +45,9 @@ class CopySearch(NodeProtocol):
     # -- for subclasses
 
     def _plan(self) -> float:
-        """Begins or cancels a search, and returns the time at which it has to be called again (core/jobs/registry.py)."""
+        """Begins or cancels a search, as the present state requires. Returns when to call this method again
+        (core/jobs/registry.py).
+        """
         raise NotImplementedError
 
     def _wait_for_turn(self) -> None:
@@ -53,7 +59,9 @@ class CopySearch(NodeProtocol):
         raise NotImplementedError
 
     def _owners(self, replicas: Replicas) -> Iterable[NodeId]:
-        """Returns the owners to ask about the slots of `replicas`. The result is empty if an owner that is needed is down."""
+        """Returns the owners to ask about the slots that are stored on the nodes `replicas`. The result is empty if an owner
+        whose answer is needed is down.
+        """
         raise NotImplementedError
 
     def _is_same(self, owner: NodeId, row_key: bytes) -> None:
@@ -67,11 +75,11 @@ class CopySearch(NodeProtocol):
         raise NotImplementedError
 
     def _unreadable(self) -> bool:
-        """Reports that the disk cannot read a slot, and returns whether the search should go on without that slot."""
+        """Handles a slot that this node cannot read from its disk. Returns whether the search should skip that slot."""
         raise NotImplementedError
 
     def _end_page(self) -> None:
-        """Lets a subclass forget what it knows of the present page of keys, after all its copies are dealt with."""
+        """Lets a subclass discard its state for the present page. It is called when no row of that page needs more work."""
         return
 
     # -- the search
@@ -99,21 +107,22 @@ class CopySearch(NodeProtocol):
                 self._wait_for_turn()
 
     def _wait_for_writes(self) -> None:
-        """Waits until the requests that this node has sent to peers so far have ended.
+        """Waits until all requests that this node has sent to peers so far are answered or have failed.
 
-        If one of them is a write that an owner misses, that owner later gets it from this node's copy, which has to stay
-        until then (R4).
+        One of them may be a write that fails to reach an owner. That owner later gets the write from this node's copy, so the
+        search must not delete the copy before the failure is known (R4).
         """
         last_request = self._peers.last_id
         while self._peers.has_pending(last_request):
             self._job.pause()
 
     def _next_page(self, keys: Range, failures: Iterator[int]) -> tuple[list[tuple[bytes, bytes]], int]:
-        """Lists the next page of this node's rows in a range. Returns their row keys with their checksums, and the position
-        behind the page.
+        """Lists the first page of this node's rows in the range `keys`. Returns a list of (row key, checksum), and the place
+        in the range at which the next page begins.
 
-        It retries while the disk cannot read the page. `failures` counts such failures over the whole search. After
-        `TRIES_MAX`, it tries a single slot, which `_unreadable` may let it skip.
+        It retries as long as the page cannot be read from the disk. `failures` counts such failures over the whole search.
+        After TRIES_MAX failures, it narrows the page to a single slot. If that slot fails too, `_unreadable` decides whether
+        to skip it.
         """
         (start, end, wanted) = keys
         is_one_slot = False
@@ -130,10 +139,10 @@ class CopySearch(NodeProtocol):
                 self._job.sleep(RETRY_MS)
 
     def _ask_owners(self, digests: dict[bytes, bytes]) -> bool:
-        """Asks the owners, all at once, whether they have records with these checksums, which are given by row key. Each
-        answer goes to `_is_same` or `_differs`.
+        """Asks the owners, in parallel, whether their records have the same checksums as this node's. `digests` maps row keys
+        to this node's checksums. Each answer goes to `_is_same` or `_differs`.
 
-        Returns whether any owner was asked, and every asked owner has answered for all its keys.
+        Returns True if at least one owner was asked, and every asked owner has answered for all its rows.
         """
         by_owner: dict[tuple[NodeId, bytes], list[bytes]] = {}  # and by bucket: a frame has rows of one
         for row_key in digests:
@@ -158,8 +167,11 @@ class CopySearch(NodeProtocol):
             raise PeerDown
 
     def _take_answer(self, owner: NodeId, row_keys: list[bytes], parts: Iterator[dict[int, bytes | None]]) -> bool:
-        """Passes an owner's answer about each row key to `_is_same` or `_differs`, and returns whether the owner has refused
-        no key. `parts` has only the differing records, by their index in `row_keys`, and None for a refusal.
+        """Passes an owner's answer about each row key to `_is_same` or `_differs`. Returns False if the owner has refused to
+        answer for any row.
+
+        `parts` yields the pieces of the answer. Each maps indexes in `row_keys` to the owner's differing record, or to None
+        for a refusal. For a row that is in no piece, the owner has the same record as this node.
         """
         same = dict(enumerate(row_keys))
         is_complete = True

@@ -28,9 +28,10 @@ RECENT_MS = 4_000.0  # A report, or the request of an empty node, counts for so 
 
 
 class Healer(NodeProtocol):
-    """Watches the members that are down, and proposes to remove or replace them without an operator (T10).
+    """Watches the members that are down, and proposes to remove or replace them without an operator. That is called *healing*
+    (T10).
 
-    `audit` logs each change before it is proposed, and may raise Overloaded.
+    The callback `audit` writes each change to the audit log before the change is proposed. It may raise Overloaded.
     """
 
     def __init__(self, shared: SharedState, paxos: Paxos, space: Callable[[], tuple[int, int, int]]) -> None:
@@ -52,19 +53,19 @@ class Healer(NodeProtocol):
         self._timers.add(self._go_on)
 
     def note_applicant(self, applicant: Member) -> None:
-        """Remembers that an empty node has asked to join, if it asks for the place of an existing member. Healing may then
-        let it replace that member.
+        """Remembers a node without data that has asked to join, if that node asks to take the place of an existing member.
+        Healing may then replace the member by that node.
         """
         document = self._topology.document
         if document is not None and (member := claimed_by(document, applicant)) is not None:
             self._applicants[member.id] = applicant, self._now.now_ms
 
     def can_refill(self) -> bool:
-        """Returns whether the members that are down may, if they come back with an outdated directory, start empty and copy
-        their data anew.
+        """Returns whether a member that is down may discard its data and copy it anew, if it comes back with an outdated data
+        directory.
 
-        They may if healing is on, they are all on one machine, and they cannot have acknowledged a write that the other
-        members lack.
+        That has three conditions. Healing is on. All members that are down are on one machine. And those members cannot have
+        acknowledged a write that the other members lack.
         """
         document = self._topology.document
         if document is None or not document.heal_after_s:
@@ -105,8 +106,10 @@ class Healer(NodeProtocol):
         return self._counted_ms + INTERVAL_MS
 
     def _propose_delay(self, delay_s: int) -> None:
-        """Proposes to the cluster the delay of healing that this node's `--heal-after` option names; 0 turns healing off.
-        Does nothing while another proposal is under way, or no majority is up.
+        """Proposes to the cluster that healing begins after a member has been down for `delay_s` seconds. The value comes
+        from this node's option `--heal-after`, and 0 turns healing off.
+
+        Does nothing while another proposal is under way, or while no majority is up.
         """
         if not self._is_busy and self._is_majority_up():
             self._propose(
@@ -172,8 +175,8 @@ class Healer(NodeProtocol):
             self._paxos.propose(change, decided, self._now.now_ms)
 
     def _log(self, event: str, **fields: str) -> bool:
-        """Writes an event to the audit log, and returns True. Returns False if the log is overloaded and has dropped the
-        line, which the log itself counts.
+        """Writes an event to the audit log, and returns whether that has succeeded. An overloaded log drops the event, and
+        counts the loss itself.
         """
         try:
             self.audit(event, **fields)
@@ -203,8 +206,10 @@ class Healer(NodeProtocol):
 
 
 def _time_text(wait_ms: float) -> str:
-    """Returns a rough phrase for a remaining wait, such as "within 5 minutes". It is rounded up to minutes or hours, because
-    each change of a condition's text is logged.
+    """Returns a rough phrase for a remaining wait, such as "within 5 minutes".
+
+    The wait is rounded up to minutes or hours. The phrase is part of a warning that is logged whenever its text changes, so
+    an exact time would flood the log.
     """
     minutes = ceil(wait_ms / 60_000)
     if minutes > 120:
