@@ -34,7 +34,7 @@ def is_in_slices() -> bool:
 
 
 def pause() -> None:
-    """Marks the present work as long, and lets other work run first if its time slice is used up.
+    """Lets other work run if the calling fiber has used up its time slice, and sets the fiber's `is_long`.
 
     Outside `Slices.run`, it does nothing.
     """
@@ -45,10 +45,11 @@ def pause() -> None:
 
 
 def beside_the_loop(work: Callable[[], T], is_long: bool = True) -> T:
-    """Returns the result of `work`. Within `Slices.run`, a worker thread runs it while the fiber waits; elsewhere it runs
-    directly.
+    """Calls `work`, and returns its result.
 
-    It is meant for work that blocks or cannot pause. The work may touch only what never changes.
+    Within `Slices.run`, a worker thread makes the call while the calling fiber waits, so the event loop stays free. Elsewhere
+    the call is direct. Use this for work that blocks or cannot pause. The work may use only immutable data, because the event
+    loop goes on meanwhile.
     """
     if not is_in_slices():
         return work()
@@ -93,7 +94,8 @@ def paced_if_many(items: Collection[T]) -> Iterable[T]:
 class Slices:
     """Runs the long work of one node in time slices, between which the node serves other clients.
 
-    Without a clock, no slice ever ends: simulated time stands still.
+    The work runs on a *fiber*, a coroutine that can be suspended at any call depth. Without a clock, no slice ever ends:
+    simulated time stands still.
     """
 
     in_worker: Callable[..., None]  # `RecordLoader.read_pages`
@@ -108,7 +110,7 @@ class Slices:
     def run(self, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
         """Runs `work` on the present fiber, allows it to pause between time slices, and returns its result.
 
-        Afterwards, `is_long` of the fiber tells whether the work has come to a pause.
+        Afterwards, the fiber's `is_long` tells whether the work has called `pause`, or has used up a slice.
         """
         # hot path
         fiber = current()
@@ -155,10 +157,11 @@ class Slices:
         self.wanted.notify()
 
     def go_on(self) -> float:
-        """Gives the paused work its next time slices. Returns SOON if some is still paused, and otherwise infinity.
+        """Gives the paused work its next time slices. Returns when to call it again: SOON if work is still paused, and
+        otherwise infinity.
 
-        Work that has paused only once comes first. It may be short work, which had to pause only because other work had used
-        up the turn's time.
+        Work that has paused only once comes first, because it may be short: other work may have used up the slice that they
+        shared.
         """
         for queue in (self._new, self._under_way) if self._new or self._under_way else ():
             end_ms = self.clock_ms() + SLICE_MS

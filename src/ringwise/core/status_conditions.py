@@ -20,7 +20,7 @@ SEE_STATUS = "'ringwise status' names the next step"
 
 
 class Condition(NamedTuple):
-    """One fault."""
+    """A fault of a node that needs an operator, with a message that describes it and a remedy."""
 
     name: str  # for programs: it never changes
     message: str
@@ -34,8 +34,10 @@ class Condition(NamedTuple):
 
 
 class Conditions:
-    """The faults of one node that need an operator (*conditions*), and its notes. `changed` tells of every change of a
-    condition.
+    """Keeps the conditions and the notes of one node.
+
+    A *condition* is a fault that needs an operator. A *note* is a text that an operator should see, although nothing is
+    broken. The signal `changed` tells of every change of a condition.
     """
 
     def __init__(self) -> None:
@@ -60,7 +62,10 @@ class Conditions:
         return list(self._by_name.values())
 
     def set_note(self, name: str, text: str) -> None:
-        """Adds a note, or replaces the one with this name. `status` shows equal texts of several members as one line."""
+        """Adds a note, or replaces the one with this name.
+
+        If several nodes have a note with the same text, `ringwise status` shows that text only once.
+        """
         self.notes[name] = " ".join(text.split())
 
     def clear_note(self, name: str) -> None:

@@ -29,7 +29,11 @@ SOON = 0.0  # as a deadline: in the next run. Infinity: not until the timer is s
 
 
 class Timers:
-    """The queue of all timers of a node. All times are milliseconds of the monotonic clock."""
+    """The queue of all timers of a node. All times are milliseconds of the monotonic clock.
+
+    A *run* is one call of `run`, which calls the timers that are due. A *lasting* timer is one from `add` or `watch`, which
+    exists as long as the node. To *wake* a timer is to make it due at once.
+    """
 
     def __init__(self, now: TurnClock) -> None:
         self.now = now
@@ -39,9 +43,10 @@ class Timers:
         self._lasting: list[Timer] = []
 
     def add(self, call: Callable[[], float], *signals: Signal) -> Timer:
-        """Returns a new timer for `call` that lasts as long as the node. It is due at once, and after each of the signals.
+        """Returns a new lasting timer that calls `call`. The timer is due at once, and again whenever one of the `signals` is
+        notified.
 
-        `call` returns the time at which it wants to run next.
+        `call` returns the time at which it wants to be called next.
         """
         self._keep(timer := Timer(self, call), signals)
         return timer
@@ -49,9 +54,10 @@ class Timers:
     def watch(
         self, table: dict[K, V], first_ms: float, check: Callable[[V], float], *signals: Signal
     ) -> Deadlines[K, V]:
-        """Returns a timer that calls `check` for each value that is still in the table about `first_ms` after it was added.
+        """Returns a timer that calls `check` for each value that stays in `table` for about `first_ms`.
 
-        `check` returns the time at which it wants that value again. Whoever adds a value has to call the timer's `note_new`.
+        `check` returns the time at which that value is to be checked again. Whoever adds a value has to call the timer's
+        `note_new`.
         """
         self._keep(deadlines := Deadlines(self, table, first_ms, check), signals)
         return deadlines
@@ -90,7 +96,10 @@ class Timers:
             self.due_ms = timer.due_ms
 
     def run(self) -> None:
-        """Calls each timer that is due, at most once. That includes those which an earlier one of this run wakes."""
+        """Calls each timer that is due, at most once.
+
+        If a timer wakes another timer that was created after it, that other timer is called in the same run.
+        """
         queue = self._queue
         now_ms = self.now.now_ms
         last = -1
@@ -115,10 +124,11 @@ class Timers:
             self.enqueue(timer)
 
     def forgotten(self, effects: Callable[[], object]) -> list[str]:
-        """Runs the timers that are not set, and returns the names of those that had work to do, which some code has forgotten
-        to wake.
+        """Returns the names of the timers that had work to do, although no code had woken them. The simulator uses this to
+        find bugs.
 
-        A timer had work if it returns a deadline, or changes the result of `effects`. The simulator uses this as a check.
+        To find out, it calls each lasting timer that has no deadline. A timer had work if the call returns a deadline, or
+        changes the result of `effects`.
         """
         names = []
         for timer in self._lasting:
@@ -157,7 +167,7 @@ class Timer:
         self.at(self._now.now_ms + delay_ms)
 
     def wake(self) -> None:
-        """Makes the timer due in the next run, because something that it depends on has changed."""
+        """Makes the timer due at once, so that the timer queue calls it at the next opportunity."""
         self.at(SOON)
 
     def run(self) -> None:
@@ -194,7 +204,7 @@ class Deadlines(Timer, Generic[K, V]):
             self.after(self._first_ms)
 
     def wake(self) -> None:
-        """Has all entries of the table checked in the next run."""
+        """Makes all entries of the table due at once, so that the timer checks them at the next opportunity."""
         self._known = {}
         self._queue = []
         if self._table:

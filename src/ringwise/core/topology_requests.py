@@ -92,7 +92,9 @@ class _Pending(NamedTuple):
 class TopologyRequests(NodeProtocol):
     """Proposes the changes of the topology that clients ask for, such as a flush or the removal of a member.
 
-    Each method calls its `done` once, with the result or a Failure.
+    A *document* is one version of the topology, which lists the members and the buckets, and its *epoch* is its number. The
+    *voters* are the members that decide each new document by Paxos. Each method calls its `done` once, with the result or a
+    Failure.
     """
 
     def __init__(self, shared: SharedState, paxos: Paxos, forming: Forming) -> None:
@@ -110,7 +112,11 @@ class TopologyRequests(NodeProtocol):
         bucket: Bucket | None = None,
         is_abandoned: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Flushes a bucket, or the default bucket. The flush is not proposed any more once it `is_abandoned` (R22)."""
+        """Deletes all keys of `bucket`, or of the default bucket if `bucket` is None.
+
+        `is_abandoned` tells whether the client has stopped waiting. Once it returns True, the flush is not proposed any more
+        (R22).
+        """
         bucket = bucket or self._buckets.home
         number = bucket.number
         self._flush(done, lambda document: flush(document, number), bucket.slots, is_abandoned)
@@ -118,13 +124,16 @@ class TopologyRequests(NodeProtocol):
     def flush_all(
         self, done: Callable[[Failure | None], None], is_abandoned: Callable[[], bool] = lambda: False
     ) -> None:
-        """Flushes all buckets with one document."""
+        """Deletes all keys of all buckets, by a single change of the topology."""
         self._flush(done, flush_all, range(self._topology.slots), is_abandoned)
 
     def _flush(
         self, done: Callable[[Failure | None], None], change: Change, slots: range, is_abandoned: Callable[[], bool]
     ) -> None:
-        """Proposes a flush, and calls `done` with None once a majority of the owners of each of the `slots` knows of it."""
+        """Proposes the flush `change`, and calls `done` with None once enough owners have the new document.
+
+        Each of the `slots` needs a majority of its owners in each data centre.
+        """
         if self._flushes >= FLUSHES_MAX:
             done(Overloaded("flush", FLUSHES_MAX))
             return
@@ -182,15 +191,22 @@ class TopologyRequests(NodeProtocol):
             )
 
     def set_weight(self, name: str, weight: float, done: Callable[[Document | Failure], None]) -> None:
-        """Gives a member another weight. With 0, it hands its data over and leaves (T4)."""
+        """Sets the weight of a member, which decides its share of the slots. With weight 0, the member hands its data over
+        and leaves (T4).
+        """
         self._change_members(lambda newest: set_weight(newest, name, weight), done, done)
 
     def set_rack(self, rack: str, names: Collection[str], done: Callable[[Document | Failure], None]) -> None:
-        """Records another rack for these members, and moves slots accordingly (T1)."""
+        """Assigns the members `names` to `rack`, and moves slots so that the owners of each slot stay spread over the racks
+        (T1).
+        """
         self._change_members(lambda newest: set_rack(newest, rack, names), done, done)
 
     def regroup(self, done: Callable[[Document | Failure], None]) -> None:
-        """Moves slots so that there are few sets of owners (T1). A worker plans the moves, which takes about a second."""
+        """Moves slots so that many slots have the same owners, and few distinct sets of owners are left (T1).
+
+        A worker plans the moves, which takes about a second. The request is refused while a member is down.
+        """
         document = self._topology.document
         if document is None:
             done(NotReady())
@@ -220,7 +236,10 @@ class TopologyRequests(NodeProtocol):
         self._propose(lambda newest: set_pace(newest, keys_per_s), done, done)
 
     def set_healing(self, delay_s: int, done: Callable[[Document | Failure], None]) -> None:
-        """Turns healing on with this delay, or off with 0 (T10)."""
+        """Turns on *healing*, by which the cluster gives up a machine that has been down for `delay_s` seconds (T10).
+
+        A delay of 0 turns healing off.
+        """
         self._change_members(lambda newest: set_delay(newest, delay_s), done, done)
 
     def remove(self, name: str, done: Callable[[Document | Failure], None]) -> None:
@@ -233,7 +252,10 @@ class TopologyRequests(NodeProtocol):
             self._change_members(lambda newest: remove(newest, name, member.id), done, done)
 
     def change_machine(self, kind: MachineChange, name: str, done: Callable[[ChangedMachine | Failure], None]) -> None:
-        """Replaces, removes or drains all members of a machine. A second request does no harm."""
+        """Replaces, removes or drains all members that run on the machine `name`. `kind` selects one of these three changes.
+
+        A second request does no harm.
+        """
         document = self._topology.document
         if document is None:
             done(NotReady())
@@ -259,8 +281,8 @@ class TopologyRequests(NodeProtocol):
     ) -> None:
         """Removes all members of the named data centres, which have to be down for good.
 
-        With `force`, it does so even if too few voters are left to agree (T7). `drop` names the buckets that have keys
-        without a copy elsewhere.
+        With `force`, it does so even if too few voters are left to agree (T7). `drop` names the buckets to drop in the same
+        change, because some of their keys have no copy in the remaining data centres.
         """
         document = self._topology.document
         members = self._topology.members.values()
@@ -313,8 +335,8 @@ class TopologyRequests(NodeProtocol):
     ) -> None:
         """Proposes a change of the members, or fails at once with VotersDown if no majority of the voters is up.
 
-        That error comes before any other reason to refuse the change, because the operator can remedy nothing else without a
-        majority.
+        VotersDown is reported before any other reason to refuse the change, because the operator has to restore a majority
+        before fixing anything else.
         """
         document = self._topology.document
         if document is not None and self._paxos.voters_up < document.majority():
@@ -364,7 +386,10 @@ class TopologyRequests(NodeProtocol):
         self._timer.wake()
 
     def _answer(self) -> None:
-        """Answers the requests whose document enough nodes have, or whose deadline has passed. It runs at the end of a turn."""
+        """Answers each waiting request once enough nodes have its document, or once its deadline has passed.
+
+        It runs at the end of an iteration of the event loop.
+        """
         pending = self._pending
         self._pending = []
         for request in pending:
@@ -378,7 +403,10 @@ class TopologyRequests(NodeProtocol):
             self._turn.next |= turn_end.TOPOLOGY_REQUESTS
 
     def _ask_members(self) -> float:
-        """Asks for the epochs of the members that may lack a document that a request waits for. Returns when to ask again."""
+        """Asks members for their present epoch, if they may lack the newest document that a client's request waits for.
+
+        Returns when to ask again.
+        """
         if self._pending:
             newest = max(request.epoch for request in self._pending)
             behind = [node for node in self._topology.members if not self._paxos.has_document(node, newest)]
@@ -396,10 +424,10 @@ class TopologyRequests(NodeProtocol):
         return not self._lacking(slots, epoch)[0]
 
     def _lacking(self, slots: range, epoch: int) -> tuple[int, int]:
-        """Returns how many owners must have the document of this epoch, and how many have it, for the worst of these slots.
+        """Returns (needed, present) for the slot whose owners are furthest from a majority that has the document of `epoch`.
 
-        Each slot needs a majority of its owners in each data centre, and the worst is the one furthest from that. Returns (0,
-        0) if all slots have their majorities.
+        Each of the `slots` needs such a majority in each data centre. `needed` is the size of the majority, and `present` is
+        the number of owners there that have the document. Returns (0, 0) if no majority is missing.
         """
         worst = 0, 0
         for number in sorted(self._topology.set_sizes(slots)):

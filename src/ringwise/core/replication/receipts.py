@@ -54,10 +54,10 @@ _ANY_TAG = b"g"  # for the receipts of a grouped bucket
 
 
 def may_learn_outcome(shared: SharedState, slot: int, level: Level, began_ms: float) -> bool:
-    """Returns whether it is worth asking again for the outcome of a step that began at `began_ms`.
+    """Returns whether this node should ask again for the unknown outcome of an update or script that it has forwarded.
 
-    It is while less than PATIENCE_TIMEOUTS request timeouts have passed, and a majority of the slot's owners may still
-    answer.
+    Asking is worthwhile if both conditions hold: less than PATIENCE_TIMEOUTS request timeouts have passed since `began_ms`,
+    and a majority of the slot's owners may still answer.
     """
     topology = shared.topology
     replicas = topology.in_scope(topology.owner_set[slot], level.read_scope)
@@ -66,16 +66,22 @@ def may_learn_outcome(shared: SharedState, slot: int, level: Level, began_ms: fl
 
 
 def asks_later(shared: SharedState, slot: int, level: Level, began_ms: float, ask: Callable[[], None]) -> bool:
-    """Calls `ask` after a pause if the outcome of a step may still be learned. Returns whether it will."""
+    """Schedules `ask`, which asks the slot's owners again for the unknown outcome of a forwarded update or script.
+
+    Returns False, and schedules nothing, if too much time has passed since `began_ms`, or if no majority of the owners can
+    answer.
+    """
     if is_worth := may_learn_outcome(shared, slot, level, began_ms):
         shared.peers.timers.after(PAUSE_TIMEOUTS * shared.config.request_timeout_ms, ask)
     return is_worth
 
 
 class Receipts(NodeProtocol):
-    """Forwards the steps that need a receipt, and tracks those under way.
+    """Forwards steps to their owners so that they can be repeated safely, and tracks the unfinished ones.
 
-    A receipt is the stored reply of a step, by which a second owner knows that the step has run.
+    A *step* is one atomic operation: a read-modify-write, a `MULTI` or a script. A *receipt* is the reply of a step, stored
+    under a unique key. An owner that finds the receipt returns that reply, and does not run the step again. A step "with a
+    receipt" carries the name of that key. A *sink* is the object that receives the outcome of a step.
     """
 
     def __init__(self, shared: SharedState) -> None:
@@ -91,18 +97,20 @@ class Receipts(NodeProtocol):
         self._unfinished.pop(step, None)
 
     def has_pending(self, last_id: int) -> bool:
-        """Returns whether a step with a receipt is unfinished that began no later than the request `last_id`.
+        """Returns whether an unfinished step with a receipt began no later than this node's request with the id `last_id`.
 
-        Until a step has ended, its sender may repeat it and a late owner may run it. Both have to find its receipt, so that
-        must not be collected yet (V8).
+        The sender of an unfinished step may repeat it, and a slow owner may still run it. Both have to find the receipt, so
+        tombstone collection must not drop the receipt yet (V8).
         """
         return next(iter(self._unfinished.values()), last_id + 1) <= last_id
 
     def send(self, send: Run, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> bool:
-        """Forwards a step with a receipt, and repeats it while its outcome is unknown. `send` forwards one try as it is.
+        """Forwards a step with a receipt, and repeats the step while its outcome is unknown. Returns True if it has sent the
+        step.
 
-        Returns False, and sends nothing, if the step needs no receipt or can have none. It also returns False if the step has
-        a receipt already, as when it was forwarded to this node and its slot has moved since.
+        The argument `send` is the function that forwards a single try. Nothing is sent if the step needs no receipt or can
+        have none. Nothing is sent either if the step has a receipt already, as when another node has forwarded it here and
+        its slot has moved since.
         """
         # hot path
         if type(step) is StepWithReceipt or not self._is_wanted(key, step, level, sink, bucket):
@@ -128,10 +136,12 @@ class Receipts(NodeProtocol):
         return True
 
     def _is_wanted(self, key: bytes, step: Step, level: Level, sink: Sink, bucket: Bucket) -> bool:
-        """Returns whether a step should get a receipt: it needs Paxos, its level is linearizable, or its sink asks for one.
+        """Returns whether a step should get a receipt. It should if it needs Paxos, if its level is linearizable, or if its
+        sink asks for a receipt.
 
-        In a bucket with key events, a step goes to the first owner even if another is nearer (R13). Such a step gets a
-        receipt too, so that a failure on this detour does not leave its outcome unknown.
+        In a bucket that publishes the changes of its keys as events, every step goes to the first owner, even if another
+        owner is nearer (R13). A step on such a detour gets a receipt too, so that a failure on the way does not leave its
+        outcome unknown.
         """
         # hot path
         if step.decides or level.linearizable or sink.wants_receipt():
@@ -149,20 +159,24 @@ class Receipts(NodeProtocol):
     def without_effect(self, step: StepWithReceipt) -> StepWithReceipt:
         """Returns a copy of the step that has the same receipt but runs nothing, and so only asks for the outcome.
 
-        While the cluster has nodes of 0.8.0, which cannot do that, it returns the step itself (T6).
+        Nodes of release 0.8.0 do not understand such a copy. While the cluster may have such nodes, the result is the
+        unchanged step (T6).
         """
         return structs.replace(step, step=ABANDON) if self._topology.allows(Format.ABANDONED_WRITES) else step
 
     def show(self, sink: Sink, index: int, before: bytes, after: bytes) -> None:
-        """Gives the sink the records before and after an update. For a linearizable key, a value stays visible in them until
-        the owners have agreed that it has expired (shown.py).
+        """Passes a key's records from before and after an update to the sink.
+
+        If the key is linearizable, only the agreement of its owners can make its value expire. So the sink gets records in
+        which the value is still visible, even if it has expired by this node's clock (shown.py).
         """
         (Shown(sink, self._now) if is_linearizable(after) else sink).updated(index, before, after)
 
     def _strict(self, level: Level, slot: int) -> Level | None:
-        """Returns the variant of `level` that uses no fallback nodes, so that a step is either agreed or refused.
+        """Returns the variant of `level` that uses no fallback nodes, so that a majority of the owners has to accept a step.
 
-        Returns None if the level does not read and write a majority in one scope, or if it is sloppy and no majority is up.
+        Returns None unless the level both reads and writes a majority of the same owners, such as those of one data centre.
+        It also returns None if the level is sloppy and no majority is up.
         """
         replicas = self._topology.in_scope(self._topology.owner_set[slot], level.read_scope)
         if min(replicas.needed(level.r), replicas.needed(level.w)) < replicas.needed(MAJORITY):
@@ -178,9 +192,10 @@ class Receipts(NodeProtocol):
 
 @dataclass(eq=False, slots=True)
 class _Forwarded(Sink):
-    """The sink of all tries of a forwarded step with a receipt.
+    """Receives the outcome of each try of a forwarded step, which is a read-modify-write, a `MULTI` or a script.
 
-    The client's connection holds later commands on the step's keys back meanwhile (B1).
+    The step has a *receipt*: its reply is stored under a unique key, so that a second try does not run it twice. Until the
+    last try has ended, the client's connection holds back later commands on the step's keys (B1).
     """
 
     _receipts: Receipts
@@ -209,10 +224,12 @@ class _Forwarded(Sink):
             self._receipts.show(self._sink, index, *decode_records(receipt.reply))
 
     def failed(self, index: int, error: Failure) -> None:
-        """Handles a failed try: repeats the step if its outcome is unknown, and otherwise passes the error on.
+        """Handles a failed try. If the step's outcome is unknown, it repeats the step for a limited time. Otherwise it passes
+        the error on.
 
-        At a sloppy level, a step that finds no majority has a second try, because its owner may just have been finding out
-        that it is cut off. After that, it is sent without a receipt.
+        At a sloppy level, a step that finds no majority gets a second try, because the first try may have reached an owner
+        that was cut off from the others. If the second try finds no majority either, the step is sent without a receipt, so
+        that fallback nodes can count.
         """
         if error.code == UnknownOutcome.code:
             self._step = structs.replace(self._step, is_repeated=True)

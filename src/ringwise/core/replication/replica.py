@@ -80,8 +80,10 @@ def _is_long_delta(record: bytes) -> bool:
 class Replica(NodeProtocol):
     """The owner's side of replication: it stores the writes and answers the reads that coordinators on other nodes send.
 
-    The records of a write message form its *chunk*, in which each has a *position*. A record that has to wait, as for the
-    disk, is answered in a separate *late reply*.
+    A *record* is the stored state of a key, and a *row key* is the key with its bucket's prefix. The records of a write
+    message form its *chunk*, and a record's index in the chunk is its *position*. Large collections lie on disk in *pages*. A
+    record that has to wait, as for the disk, is answered in a separate *late reply*. A *turn* is one iteration of the event
+    loop.
     """
 
     def __init__(
@@ -116,10 +118,10 @@ class Replica(NodeProtocol):
     # -- writes
 
     def write(self, link: Link, message: Write, indexed: Chunk | None = None) -> None:
-        """Merges the records of a write message into this node's own, and queues the acknowledgement or refusal.
+        """Merges the records of a write message into this node's records, and queues the acknowledgement or refusal.
 
-        A message with large collections first waits for their indexes. It then comes here again, with its decoded chunk in
-        `indexed`.
+        If the message has large collections, the write first waits until their members are indexed. This method is then
+        called again, with the decoded chunk in `indexed`.
         """
         # hot path
         self._shared.requests += 1
@@ -162,8 +164,9 @@ class Replica(NodeProtocol):
         self._write_each(link, message, chunk, others)
 
     def _keep_hints(self, message: Write, chunk: Chunk) -> int:
-        """Keeps a hint for each key of a write that this node takes as a fallback node (R2). Returns 0, or the reason to
-        refuse.
+        """Keeps a hint for each key of a write that this node takes as a fallback node (R2).
+
+        Returns 0 if the hints are kept, and otherwise the code of the reason to refuse the write.
         """
         owner = message.owner
         row_keys = chunk.row_keys
@@ -225,8 +228,8 @@ class Replica(NodeProtocol):
     def _write_cold(self, link: Link, message: Write, chunk: Chunk, position: int) -> None:
         """Has a worker thread read the pages that the merge of one record needs, and then stores the record (B4, B6).
 
-        The write is refused if too many reads of pages wait. Nothing is changed until the worker has finished, so the effect
-        is the same as if the message had arrived later.
+        The record is refused if too many page reads are queued already. Nothing changes until the worker has finished, so the
+        effect is the same as if the message had arrived later.
         """
         if not self._loader.has_room_for_pages:
             self._late_write(link, message).refused.append((position, messages.OVERLOADED))
@@ -253,9 +256,11 @@ class Replica(NodeProtocol):
         self._loader.read_pages(tried.merge, write, is_long=is_long)
 
     def _apply(self, link: Link, message: Write, chunk: Chunk, position: int, reply: WriteReply, fetches: int) -> bool:
-        """Stores one record in the way that its form needs. Returns True if the write can be acknowledged now.
+        """Stores one record of a write message, which may be a key's whole state or only a change. Returns True if the record
+        can be acknowledged now.
 
-        Otherwise it has put a refusal into `reply`, or has begun a load or a fetch that answers later.
+        False means that `reply` has got a refusal, or that the record waits and gets a late reply. `fetches` is how many more
+        times this node may fetch a large string from the sender, if a change does not fit the local copy.
         """
         slot = chunk.slots[position]
         row_key = chunk.row_keys[position]
@@ -311,10 +316,12 @@ class Replica(NodeProtocol):
         return False
 
     def _meet_set(self, link: Link, chunk: Chunk, position: int, before: bytes, reply: WriteReply | None) -> None:
-        """Checks whether a write hides a plain SET that came to its key while the key was leased (R11).
+        """Checks whether the write at `position` wins over a concurrent SET, which arrived while a node had the key's lease
+        (R11).
 
-        It reports a hidden SET in `reply`, and tells the granter if the leaseholder's update has hidden it. `before` is the
-        record before the write. `reply` is None if the write is still to be merged.
+        If so, the SET is added to `reply.hidden`. If the write is the leaseholder's update, and the SET was visible until
+        then, this node's lease granter is told, too. `before` is the key's record before the write. `reply` is None if the
+        write is not merged yet; then the write is assumed to win.
         """
         slot = chunk.slots[position]
         row_key = chunk.row_keys[position]
@@ -331,9 +338,10 @@ class Replica(NodeProtocol):
     def _write_patch(
         self, slot: int, row_key: bytes, local: bytes, patch: bytes, position: int, reply: WriteReply
     ) -> bool:
-        """Applies a patch to a large string, unless the string has it already (V3).
+        """Applies a patch, which changes a part of a large string, to this node's record `local` (V3).
 
-        Returns False if the patch does not fit, because this node has missed an earlier change.
+        Returns True if the record has the patch now, or had it already. Returns False if the patch does not fit, because this
+        node has missed an earlier change. If a version with a greater timestamp hides the patch, `reply` gets that timestamp.
         """
         if (state := patches.applied(local, patch)) is not None:
             self._incoming.store(slot, row_key, local, state, successor)
@@ -346,11 +354,12 @@ class Replica(NodeProtocol):
     def _refuse_ordinary(
         self, link: Link, message: Write, slot: int, row_key: bytes, local: bytes, record: bytes
     ) -> int:
-        """Returns the reason for refusing an ordinary write of a linearizable key (V10).
+        """Returns the reason for refusing a write of a linearizable key that this node cannot merge into its record `local`
+        (V10).
 
-        The reason is LINEARIZABLE if the sender does not know that the key is linearizable. If the sender is an owner, this
-        node then keeps a hint, so that the sender gets the record later. The reason is LACKING if it is this node that is
-        behind, because its record still has the format of release 0.4.0.
+        The reason is LACKING if this node is behind: the write is linearizable, but `local` still has the format of release
+        0.4.0. Otherwise the reason is LINEARIZABLE: the sender does not know that the key is linearizable. If such a sender
+        is an owner, this node keeps a hint, so that the sender gets this node's record later.
         """
         if type(message) in _OF_LINEARIZABLE and needs_conversion(local):
             return messages.LACKING  # it is this node that has missed the conversion
@@ -361,10 +370,11 @@ class Replica(NodeProtocol):
         return messages.LINEARIZABLE
 
     def _evict_ordinary(self, slot: int, row_key: bytes, local: bytes) -> None:
-        """Evicts the ordinary value from this node's record of a key, which is in the format of release 0.4.0, but keeps the
-        Paxos promise in that record (S7).
+        """Evicts an outdated value from `local`, this node's record of a key, but keeps the Paxos promise in that record
+        (S7).
 
-        The value is outdated: this node has missed a later write of the key, which another node has evicted since.
+        The record has the format of release 0.4.0, which can hold a promise next to a value that was written without Paxos.
+        That value is outdated because this node has missed a later write of the key, which another node has evicted since.
         """
         state = conversion.without_promise(local)
         if state and not needs_conversion(state):
@@ -372,10 +382,11 @@ class Replica(NodeProtocol):
             self._journal.store(slot, row_key, local[:8], conversion.with_state(local, b""))
 
     def _write_large(self, link: Link, message: Write, chunk: Chunk, position: int, local: bytes) -> None:
-        """Handles a write that brings only the stub of a large collection, which names its changes but has no data. It
-        fetches the changes that this node lacks, and then acknowledges the write (V4).
+        """Handles a write that brings only the *stub* of a large collection: a list of the collection's changes without their
+        data.
 
-        It refuses the write if the fetch fails, or if the key has become linearizable meanwhile.
+        This node fetches the changes that it lacks from the sender, and then acknowledges the write (V4). It refuses the
+        write if the fetch fails, or if the key has become linearizable meanwhile.
         """
         slot = chunk.slots[position]
         row_key = chunk.row_keys[position]
@@ -403,9 +414,9 @@ class Replica(NodeProtocol):
         return not is_joined and self._catch_up.is_long_join(row_key, local, record)
 
     def _write_long(self, link: Link, message: Write, chunk: Chunk, position: int) -> None:
-        """Merges a record into a large collection in slices of time, because the whole merge would take too long (V4).
+        """Merges a record into a large collection in time slices, because a merge in one go would block the event loop (V4).
 
-        Afterwards the record is written again, which changes nothing, and makes its reply.
+        Afterwards the record takes the usual path of a write once more. That changes no data, but produces the late reply.
         """
         slot = chunk.slots[position]
         row_key = chunk.row_keys[position]
@@ -433,10 +444,11 @@ class Replica(NodeProtocol):
         position: int,
         reply: WriteReply,
     ) -> None:
-        """Merges a received record into this node's own, and stores the result.
+        """Merges a received record into this node's record `local`, and stores the result.
 
-        If another version hides the write, `reply` gets its stamp (V5). If the result shows that a collection lacks many
-        changes, they are fetched from the sender.
+        If a version with a greater timestamp hides the received write, `reply` gets that timestamp (V5). If the result is a
+        collection that lacks many changes, this node fetches them from the sender. In a bucket that evicts keys, an empty
+        `record` evicts the key.
         """
         if not record and is_memory_row(row_key):
             # S7: this node has missed a write, which the sender has evicted since.
@@ -466,7 +478,11 @@ class Replica(NodeProtocol):
             self._fill_gap(link, slot, row_key)  # a new owner, whose copy has not come to this key yet
 
     def _merged(self, local: bytes, record: bytes) -> bytes:
-        """Returns the merge of two records. Raises PageCold if that needs the disk, and no worker has tried it yet."""
+        """Returns the merge of two records.
+
+        Raises PageCold if the merge needs a page from the disk, unless a worker thread has already read the pages for this
+        write.
+        """
         if (tried := self._tried) is not None:
             return tried.merged if tried.has_result(local, record) else versions.merge(local, record)
         if type(local) is not bytes and (deltas.is_delta(record) or _is_sifted(local, record)):
@@ -476,8 +492,8 @@ class Replica(NodeProtocol):
     def _merged_in_cache(self, local: bytes, record: bytes) -> bytes:
         """Returns the merge of two records in a bucket that evicts keys.
 
-        There, a later SET replaces the local record altogether, because the SET's coordinator may have evicted the old
-        versions, so that its context cannot cover them (S7).
+        In such a bucket, a later SET replaces the local record altogether (S7). The SET's coordinator may have evicted the
+        old versions. The SET's causal context then does not cover them, and an ordinary merge would keep them as siblings.
         """
         state = self._merged(local, record)
         if state != record and _overwrites(record, local):
@@ -486,15 +502,19 @@ class Replica(NodeProtocol):
         return state
 
     def _merge_fetched(self, link: Link, slot: int, row_key: bytes, change: bytes, _state: bytes | None) -> None:
-        """Applies a change to an evicted collection that was fetched again, because the fetched state may lack it."""
+        """Applies a received change to a collection that this node had evicted, and has now fetched from the sender.
+
+        The fetched copy may lack that change.
+        """
         local = self._store.find(slot, row_key)
         if local and not (needs_conversion(local) or self._store.failed) and row_key[:BUCKET_BYTES] in self._live:
             self._merge(link, slot, row_key, local, change, 0, WriteReply(0, [], [], []))
 
     def _fill_gap(self, link: Link, slot: int, row_key: bytes) -> None:
-        """Asks the sender for the changes of a collection that this node lacks, unless it has just done so (V3).
+        """Asks the peer at `link` for the changes of a collection that this node lacks, unless this node has asked recently
+        (V3).
 
-        If they do not come, hints and repair bring them.
+        If the changes do not arrive, hinted handoff and anti-entropy bring them later.
         """
         if self._gap_limit.allows(row_key, self._now.now_ms):
             self._catch_up.bring(link.peer, slot, row_key, lambda _state: None)
@@ -513,8 +533,9 @@ class Replica(NodeProtocol):
                 self._late_write(link, message).pending.append(position)
 
     def _refusal(self, message: Write) -> int:
-        """Returns the reason why no record of this message may be stored, or 0. It also advances the clock to the message's
-        stamp.
+        """Returns the code of the reason to refuse a whole write message, or 0 if there is no such reason.
+
+        If it accepts the message, it advances this node's hybrid clock to the message's timestamp.
         """
         if message.epoch > self._topology.epoch or not self._topology.formed:
             return messages.BEHIND
@@ -591,7 +612,7 @@ class Replica(NodeProtocol):
         self._reply_in_frames(link, ReadReply(message.id, positions, differing, refused, [], pending), message.synced)
 
     def _pending_among(self, row_keys: Sequence[bytes]) -> list[int]:
-        """Returns the indexes of the row keys that a transaction has pending changes for (R21)."""
+        """Returns the indexes of those row keys that an unfinished transaction is about to change (R21)."""
         return [*compress(count(), map(self._shared.pending_rows.has, row_keys))]
 
     def _reply(self, link: Link, reply: ReadReply, synced: bool) -> None:
@@ -603,7 +624,7 @@ class Replica(NodeProtocol):
             self._peers.post(link, messages.encode(reply))
 
     def _reply_in_frames(self, link: Link, reply: ReadReply, synced: bool) -> None:
-        """Sends a reply in as many frames as it takes (B3)."""
+        """Sends the reply to a read, split into several network messages if its records exceed `frame_bytes_max` (B3)."""
         records = dict(reply.differing)
         part = ReadReply(reply.id, [], [], reply.refused, [], reply.pending)
         size = 0
@@ -659,7 +680,7 @@ class Replica(NodeProtocol):
     # -- replies about keys that had to be loaded
 
     def _late_write(self, link: Link, message: Write) -> WriteReply:
-        """Returns the reply that collects this turn's outcomes for those records of a write message that had to wait."""
+        """Returns this turn's late reply to a write message, and creates the reply if there is none yet."""
         reply = WriteReply(message.id, [], [], [])
         self._turn.asked |= turn_end.LOADED_KEYS
         return self.late_writes.setdefault((id(link), message.id), (link, reply, message))[1]
@@ -668,7 +689,7 @@ class Replica(NodeProtocol):
         self._late_write(link, message).positions.append(position)
 
     def _late_read(self, link: Link, request_id: int, synced: bool) -> ReadReply:
-        """Returns the reply that collects this turn's results for those keys of a read that had to wait."""
+        """Returns this turn's late reply to a read request, and creates the reply if there is none yet."""
         reply = ReadReply(request_id, [], [], [])
         self._turn.asked |= turn_end.LOADED_KEYS
         return self.late_reads.setdefault((id(link), request_id, synced), (link, reply, synced))[1]
@@ -680,7 +701,7 @@ class Replica(NodeProtocol):
         self._late_read(link, request_id, synced).refused.append((position, _reason(error)))
 
     def gather_late(self) -> None:
-        """Queues the replies about the keys that had to wait and were handled in this turn. It runs at the end of the turn."""
+        """Queues the late replies of this turn for sending. It runs at the end of the turn."""
         if self.late_writes:
             for link, reply, message in self.late_writes.values():
                 if reply.positions or reply.refused:  # a reply without positions would acknowledge the whole frame
@@ -693,9 +714,11 @@ class Replica(NodeProtocol):
 
 
 def _difference(record: bytes, digest: bytes) -> bytes | None:
-    """Returns what to send to a reader with this digest, or None if the reader needs nothing.
+    """Returns the part of `record` that a reading node lacks, or None if that node lacks nothing. `digest` describes that
+    node's copy.
 
-    The result is encoded, so sending it reads no more pages. Raises PageUnreadable if a page is damaged.
+    The result is fully encoded, so sending it needs no further disk read. Raises PageUnreadable if a disk page of the record
+    is damaged.
     """
     difference = versions.reply_for(record, digest)
     return difference and encoded(difference)
@@ -706,12 +729,15 @@ def _is_stub_with_flag(record: bytes) -> bool:
 
 
 def _is_sifted(local: bytes, record: bytes) -> bool:
-    """Returns whether merging `record` into `local` may have to read all pages of a large collection."""
+    """Returns whether merging `record` into `local` may have to read a whole large collection from the disk."""
     return is_worth_ranges(local) and not needs_conversion(local) and is_state(record)
 
 
 def _overwrites(record: bytes, local: bytes) -> bool:
-    """Returns whether `record` is a whole, ordinary state whose newest version is later than everything in `local`."""
+    """Returns whether `record` has a version with a later timestamp than all versions in `local`.
+
+    The result is always False if `record` is only a change of a collection, or belongs to a linearizable key.
+    """
     if deltas.is_delta(record) or is_linearizable(record):
         return False
     newest = versions.newest(record)

@@ -26,6 +26,13 @@ class Waiting(NamedTuple):
 
 
 class DeadBacklog(NodeProtocol):
+    """Counts the *dead records*, those of deleted or expired keys, that cannot be collected while a member of the cluster is
+    down.
+
+    These records are the *backlog*. A count covers the slots of which this node is the first live owner, and goes bucket by
+    bucket.
+    """
+
     def __init__(self, shared: SharedState, own_slots: Callable[[], bytes]) -> None:
         super().__init__(shared)
         self._own_slots = own_slots
@@ -36,9 +43,7 @@ class DeadBacklog(NodeProtocol):
 
     @property
     def present(self) -> Waiting | None:
-        """Returns the latest count of the dead records that wait for an absent member, or None if no member is away, or no
-        count is finished yet.
-        """
+        """Returns the latest count of the backlog. Returns None if all members are up, or if no count is finished yet."""
         return self._counts[-1][1] if self._counts else None
 
     @property
@@ -51,10 +56,10 @@ class DeadBacklog(NodeProtocol):
         return Waiting(*(round((b - a) * 60_000 / (last_ms - first_ms)) for a, b in zip(first, last, strict=True)))
 
     def _count(self) -> float:
-        """Adds one more bucket to the count of waiting dead records, and publishes the sum after the last bucket. Returns
-        when to run next.
+        """Counts the dead records of the next bucket, and returns when to call it again.
 
-        While all members are up, it only clears the counts.
+        After the last bucket, the sum over all buckets becomes the latest count. While all members are up, it only discards
+        the earlier counts.
         """
         now_ms = self._now.now_ms
         store = self._store

@@ -34,7 +34,9 @@ PAUSE_MS = 2_000.0  # after a round that failed
 class TombstoneCollector(NodeProtocol):
     """Collects the dead records, those of deleted or expired keys, in the slots of which this node is the first owner.
 
-    A search finds them in the expiry index. A *round* then checks thousands of them with all owners, and drops them.
+    A search finds them in the *expiry index*, which lists keys by the time at which they are due for collection. A *round*
+    then checks thousands of them with all owners, and drops them. A round needs all members of the cluster, so its records
+    are *postponed* while a member is away.
     """
 
     def __init__(
@@ -67,7 +69,7 @@ class TombstoneCollector(NodeProtocol):
 
     @property
     def expired(self) -> int:
-        """Returns how many of the collected records had expired."""
+        """Returns how many of the collected records belonged to expired keys, as opposed to deleted ones."""
         return self._local.expired
 
     @property
@@ -81,8 +83,9 @@ class TombstoneCollector(NodeProtocol):
     def waiting(self) -> int:
         """Returns about how many dead records this node has yet to collect.
 
-        While a member is away, that is the last count of the records that wait for it. Otherwise it is the greatest of the
-        records found, the records postponed, and this node's share of the tombstones that it stores.
+        While a member is away, the result is the last count of the stored dead records, or the number of postponed records if
+        that is greater. Otherwise it is the greatest of three numbers: the records that the search has found, the postponed
+        records, and this node's stored tombstones divided by the number of replicas.
         """
         search = self._search
         if (held_up := self.backlog.present) is not None:
@@ -93,7 +96,9 @@ class TombstoneCollector(NodeProtocol):
 
     @property
     def waits_for(self) -> list[NodeId]:
-        """Returns the members without which the waiting records cannot be collected."""
+        """Returns the members of the cluster that hold up the collection, because they are away or have made the last round
+        fail.
+        """
         return away if (away := self._search.away) and self.waiting else self._search.postponed_for
 
     @property
@@ -104,10 +109,9 @@ class TombstoneCollector(NodeProtocol):
     # -- steps
 
     def _step(self) -> float:
-        """Lets the search for dead records and the present round each do a portion of their work, and begins a round if one
-        is due.
+        """Lets the search and the present round each do a portion of their work, and begins a new round if one is due.
 
-        Returns when the collector's job has to run next.
+        Returns when to call it again.
         """
         topology = self._topology
         search = self._search

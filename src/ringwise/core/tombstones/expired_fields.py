@@ -40,7 +40,10 @@ class _Outcome(Sink):
 
 
 class ExpiredFields(NodeProtocol):
-    """Removes the expired fields of living hashes, in the slots of which this node is the first owner."""
+    """Removes the expired fields of hashes that still exist, in the slots of which this node is the first owner.
+
+    An *update* is one read-modify-write that removes some of the expired fields of one hash.
+    """
 
     def __init__(self, shared: SharedState, updates: Updates) -> None:
         super().__init__(shared)

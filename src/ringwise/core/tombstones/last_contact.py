@@ -34,8 +34,9 @@ class Contact(NamedTuple):
 class LastContacts(NodeProtocol):
     """Knows when this node has last sent anything to each peer.
 
-    Such a *contact* is dated by the node's hybrid clock, and by the next actor under which the node will write (V2). A write
-    that is later by both cannot have been sent then.
+    Such a *contact* is dated by two values: the node's hybrid clock, and its next actor (V2). An *actor* is a name under
+    which the node writes versions, and later actors have greater names. A write that is later by both values cannot have
+    reached the peer from this node.
     """
 
     def __init__(self, shared: SharedState, started_ms: int) -> None:
@@ -48,16 +49,18 @@ class LastContacts(NodeProtocol):
     def note_incoming(self, link: Link) -> None:
         """Remembers a link that a peer has opened.
 
-        If gossip calls that peer dead, it sets the timer that breaks hung links, because such a peer may have connected again
-        only to hang once more.
+        If gossip considers that peer dead, a timer is set that will abort the peer's links if the peer stays silent. A
+        hanging process may have connected again only to hang once more.
         """
         self._peers.incoming[link.peer] = link
         if link.peer in self._peers.dead and not self._timer.is_set:
             self._timer.after(self._timeout_ms)
 
     def _break_hung_links(self) -> float:
-        """Aborts the links of each member that has been dead and silent for HUNG_TIMEOUTS request timeouts. Returns when to
-        check again.
+        """Aborts the links to each peer that gossip considers dead, once that peer has also been silent for HUNG_TIMEOUTS
+        request timeouts.
+
+        Returns when to check again.
         """
         peers = self._peers
         now_ms = self._now.now_ms
@@ -77,11 +80,10 @@ class LastContacts(NodeProtocol):
         return [link for link in links if link is not None and link.connected()]
 
     def note(self) -> None:
-        """Records the present clock and next actor as the last contact with each peer to which a frame was sent since the
-        last call.
+        """Dates the last contact with each peer to which this node has sent a message since the previous call.
 
-        The contact is thus dated later than it was. That is safe: the node then assumes that an absent peer knows more keys,
-        and reclaims fewer expired values.
+        The contact gets the present clock and next actor, so its date may be too late. That is safe: the node then assumes
+        that an absent peer knows more keys than it does, and so frees fewer expired values.
         """
         if sent_to := self._peers.sent_to:
             self._by_peer.update(dict.fromkeys(sent_to, Contact(self._clock.last, self._dots.next_actor)))
@@ -97,8 +99,10 @@ class LastContacts(NodeProtocol):
 
 
 class Outage:
-    """Tells which writes the absent members cannot know, from the last contacts that all members that are up have had with
-    them.
+    """Tells which writes cannot have reached the members of the cluster that are down, the *absent* members.
+
+    It is made from the *last contacts*: each member that is up reports when it last sent anything to an absent member. A
+    contact consists of a timestamp and the sender's next *actor*, a name under which that node will write versions.
     """
 
     def __init__(self, contacts: Collection[Contact]) -> None:
@@ -106,14 +110,18 @@ class Outage:
         self._first_actors = {each.next_actor[_RUN]: each.next_actor for each in contacts}
 
     def hides(self, run: bytes, stamp: int) -> bool:
-        """Returns whether the absent members cannot know a write with this stamp. `run` is the id and the incarnation of the
-        node that made it.
+        """Returns whether a write with the timestamp `stamp` cannot have reached the absent members.
+
+        `run` identifies the process that made the write: it is the node's id, followed by a number that changes with each
+        restart.
         """
         return stamp > self._stamp and run in self._first_actors
 
     def hides_key(self, dead: DeadState) -> bool:
-        """Returns whether the absent members cannot have heard of the key at all, because all its actors and versions are
-        later than the last contacts.
+        """Returns whether the absent members cannot have heard of a key at all. `dead` is the state of that deleted or
+        expired key.
+
+        The result is True if all timestamps and all actors in that state are later than the last contacts.
         """
         actors = {actor for actor, _ in (*dead.state.vector, *dead.state.cloud)} - {LINEARIZABLE_ACTOR}
         return all(

@@ -65,7 +65,11 @@ DeadRecord: TypeAlias = tuple[bytes, bytes, bytes | None]
 
 @dataclass(eq=False, slots=True)
 class Lookup:
-    """Collects which of some dead records this node has with the same digest, and which it does not have at all."""
+    """Collects the results of comparing a list of tombstones with this node's copies.
+
+    A record is *the same* if this node's copy has the same digest, and *absent* if this node has no copy. The lookup has
+    several *parts*, because each copy on disk is loaded separately.
+    """
 
     records: Sequence[DeadRecord]
     then: Callable[[Lookup], None]
@@ -86,10 +90,14 @@ class Lookup:
 
 
 class LocalTombstones(NodeProtocol):
-    """Looks up and drops the dead records of this node, for the round of tombstone collection that a slot's first owner runs.
+    """Looks up and drops the dead records of this node, when the first owner of their slots asks for that.
 
     A *dead record* is that of a deleted or expired key, or the versions that a removed member has left in a living
-    collection. The first owner names it by its row key and digest. A node's copy is *the same* if it has that digest.
+    collection. The first owner names it by its digest and its *row key*, the key with its bucket's prefix. A node's copy is
+    *the same* if it has that digest. The first owner works in *rounds*: it has all owners check the records, waits until all
+    nodes have finished their running work, has the records checked again, and has them dropped.
+
+    Large collections lie on disk in *pages*. A *stamp* is a timestamp of the hybrid clock.
     """
 
     def __init__(
@@ -131,11 +139,12 @@ class LocalTombstones(NodeProtocol):
         on_living: Callable[[bytes, IndexedCollection], None],
         on_dead: Callable[[bytes, bytes], None] | None = None,
     ) -> None:
-        """Examines about `limit` due entries of the expiry index, and passes the row keys and digests of the dead records to
+        """Examines about `limit` keys that the store's expiry index lists as due, and passes the dead records among them to
         `then`.
 
-        Before that, `on_living` gets the row key and the state of each living collection among the entries. The other
-        arguments are those of `Store.due`.
+        `then` gets each record as its row key and digest. Before that, `on_living` gets the row key and the state of each
+        examined collection that is still alive. `wanted` has a byte for each slot, which says whether to search that slot.
+        `is_held_up` and `on_dead` are passed on to `Store.due`.
         """
         is_dead = self._judge()
         since_ms = self._dead_since_ms
@@ -160,9 +169,10 @@ class LocalTombstones(NodeProtocol):
         )
 
     def _after_reading(self, members: Iterable[tuple[bytes, bytes]], then: Callable[[], None]) -> None:
-        """Has a worker load the pages of these (record, member name) pairs into the cache, and then calls `then` (B4).
+        """Has a worker thread load the pages with these members of collections into the cache, and then calls `then` (B4).
 
-        A damaged page is not reported here, because `then` meets it by itself.
+        `members` has pairs of a collection's record and a member's name. A damaged page is not reported here, because `then`
+        gets the same error when it reads that page.
         """
         self._loader.read_pages(
             lambda: list(starmap(versions.digest_of_member, members)), lambda _: then(), is_long=True
@@ -175,10 +185,10 @@ class LocalTombstones(NodeProtocol):
         then: Callable[[], None],
         start: int = 0,
     ) -> None:
-        """Runs `work` on the records from `start` on, in portions, and loads the pages that each portion needs first. Calls
-        `then` after the last portion.
+        """Calls `work` for each portion of the records from index `start` on, and calls `then` after the last portion.
 
-        `work` gets the indexes of a portion in `records`, and a function that it must call to continue.
+        The pages that a portion needs are loaded before the call. `work` gets the portion's indexes in `records`, and a
+        function that it must call to continue.
         """
         end = len(records)
         members = []
@@ -196,7 +206,10 @@ class LocalTombstones(NodeProtocol):
             work(range(start, end), following)
 
     def _find(self, named: Sequence[DeadRecord]) -> Iterator[tuple[DeadRecord, int, bytes | None]]:
-        """Returns each of the named records with its slot, and with this node's copy, which is None if it is not in memory."""
+        """Returns a triple for each dead record in `named`: the record, its slot, and this node's copy.
+
+        The copy is None if it is not in memory.
+        """
         # hot path: `slot_of_row` is written out for most keys.
         row_keys = [each[0] for each in named]
         slots = [
@@ -210,12 +223,14 @@ class LocalTombstones(NodeProtocol):
     # -- checking
 
     def check(self, records: Sequence[DeadRecord], then: Callable[[list[int]], None], floor: int = 0) -> None:
-        """Finds which of the records this node has with the same digest and dead, or does not have at all, and passes their
-        indexes in `records` to `then`.
+        """Finds the records that this node agrees to drop, and passes their indexes in `records` to `then`.
 
-        `then` is called only when this node's copies are on its disk. `floor` is 0, except in a round's second check, when
-        all owners have agreed that the records are dead. It is then a stamp, and the node refuses frames with older stamps
-        from now on.
+        This node agrees if it has no copy, or if its copy is the same and is dead by this node's clock. `then` is called only
+        when the copies are synced to the disk.
+
+        `floor` is 0 in the first check of a round. In the second check it is a stamp, and this node refuses write messages
+        with older stamps from now on. The second check does not consult the clock, because all owners have agreed already
+        that the records are dead.
         """
         if floor and self._observe(floor):
             self._clock.floor = max(self._clock.floor, floor)
@@ -231,8 +246,9 @@ class LocalTombstones(NodeProtocol):
         self._with_remains(records, partial(self._in_parts, records, look_up, lookup.finish_part))
 
     def _with_remains(self, records: Sequence[DeadRecord], then: Callable[[], None]) -> None:
-        """Makes sure that the store has cached a summary (`Remains`) of each of these dead keys, by reading those that lack
-        one, and then calls `then`.
+        """Has the store cache the `Remains` of each dead key in `records`, and then calls `then`.
+
+        `Remains` are the few facts about a dead key that are enough to check and drop it without another disk read.
         """
         row_keys = [row_key for row_key, _, member in records if member is None]
         if unknown := list(compress(row_keys, map(not_, self._store.remains(row_keys)))):
@@ -241,9 +257,11 @@ class LocalTombstones(NodeProtocol):
             then()
 
     def _remains_of(self, records: Sequence[DeadRecord]) -> list[Remains | None]:
-        """Returns the store's cached summary of each record that is the same here, and dead by this node's clock.
+        """Returns, for each of the records, its `Remains`: the cached facts that are enough to check and drop it without a
+        disk read.
 
-        The list has None for every other record, which has to be looked up.
+        An entry is None unless the cache shows that this node's copy is the same, and is dead by this node's clock. The
+        caller has to look up those records in the store.
         """
         # hot path
         live = self._live
@@ -298,7 +316,10 @@ class LocalTombstones(NodeProtocol):
         self._turn.asked |= turn_end.TOMBSTONES
 
     def end_turn(self) -> None:
-        """Answers the waiting checks whose records are on the disk by now. It runs after the turn's writes are in the log."""
+        """Answers the waiting calls of `check` whose records are synced to the disk by now.
+
+        It runs at the end of an iteration of the event loop, after the writes of that iteration are in the commit log.
+        """
         store = self._store
         waiting = self._unsynced
         for lookup, _ in reversed(waiting):
@@ -317,11 +338,10 @@ class LocalTombstones(NodeProtocol):
     # -- dropping
 
     def drop(self, records: Sequence[DeadRecord], stamp: int, then: Callable[[], None]) -> None:
-        """Drops those of the dead records that have not changed since they were checked, and calls `then` in the turn in
-        which the last is dropped.
+        """Drops those dead records of which this node's copy is still the same, and calls `then` right after the last one.
 
-        From now on, the node refuses frames from before `stamp`. If the stamp is too far ahead of its clock, it drops
-        nothing.
+        From now on, this node refuses write messages with stamps older than `stamp`. If `stamp` is too far ahead of this
+        node's clock, it only calls `then`.
         """
         if self._observe(stamp):
             self._clock.floor = max(self._clock.floor, stamp)
@@ -332,11 +352,12 @@ class LocalTombstones(NodeProtocol):
             then()
 
     def _drop(self, records: Sequence[DeadRecord], stamp: int, then: Callable[[], None]) -> None:
-        """Drops one portion of the dead records, as far as they are unchanged, and calls `then`. Records that are not in
-        memory are loaded first.
+        """Drops the dead records of one portion whose copies are still the same, and calls `then`. Copies on disk are loaded
+        first.
 
-        A linearizable key keeps a record with only its linearizable flag for one more round (V10). Nothing is dropped while
-        the store has failed, or the node has to keep its records for a backup (S8).
+        A linearizable key is not dropped at once. It keeps a record that says only that the key is linearizable, and a later
+        round drops that record (V10). Nothing is dropped while the store has failed, or while this node has to keep its
+        records for a backup (S8).
         """
         # S8: the first owner keeps the records, too, and finds them again.
         if self._shared.keeps_records or self._store.failed:
@@ -394,8 +415,9 @@ class LocalTombstones(NodeProtocol):
             then()
 
     def _drop_remains(self, records: Sequence[DeadRecord]) -> list[DeadRecord]:
-        """Drops the records that the store's cached summaries show to be unchanged, which needs no read. Returns the other
-        records.
+        """Drops the dead records that need no disk read, because the store's cache shows that their copies are the same.
+
+        Returns the other records.
         """
         # hot path
         known = self._remains_of(records)
@@ -409,10 +431,10 @@ class LocalTombstones(NodeProtocol):
         return list(compress(records, map(not_, known)))
 
     def _drop_by_step(self, slot: int, row_key: bytes, record: bytes, names: list[bytes]) -> None:
-        """Starts a linearizable update that drops the versions of the removed members `names` from a Paxos record of release
-        0.4.0, if this node is the first owner.
+        """Starts a linearizable update that drops what the removed members `names` have left in a collection.
 
-        The owners have to agree on this change (V10). If they do not, a later round finds the members again.
+        It is for a `record` in the Paxos format of release 0.4.0, which may change only if the owners agree (V10). Only the
+        first owner starts the update. If the update fails, a later round finds the members again.
         """
         bucket = self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big"))
         if bucket is not None and self._topology.owners[slot][0] == self._peers.me:
@@ -422,8 +444,10 @@ class LocalTombstones(NodeProtocol):
     # -- questions of other nodes
 
     def answer_check(self, link: Link, message: CheckTombstones) -> None:
-        """Tells the first owner which of the dead records in its message this node has with the same digest, or does not have
-        at all.
+        """Answers the first owner's message with the indexes of the dead records that this node agrees to drop, or with a
+        refusal.
+
+        This node agrees if its copy is the same and dead, or if it has no copy.
         """
         refusal = self._refusal(message.epoch) or (0 if _is_whole(message) else messages.DAMAGED)
         if not refusal and len(self._unsynced) >= QUESTIONS_MAX:
@@ -439,33 +463,39 @@ class LocalTombstones(NodeProtocol):
         self.check(_records_in(message), checked, message.floor)
 
     def answer_quiesce(self, link: Link, message: Quiesce) -> None:
-        """Replies to a peer's `Quiesce` once all work that this node has under way has ended.
+        """Replies to a peer's `Quiesce` message once the work that is running on this node now has finished.
 
-        A message with a wrong epoch or stamp gets no reply, and the asker gives up.
+        The message gets no reply if this node refuses its topology epoch, or if its stamp is too far ahead. The peer then
+        times out.
         """
         if not self._refusal(message.epoch) and self._observe(message.stamp):
             self.quiesce(lambda: self._peers.post(link, encode(QuiesceReply(message.id))), link.peer)
 
     def quiesce(self, then: Callable[[], None], asker: NodeId) -> None:
-        """Calls `then` when all work that this node has under way has ended, and all members have stored a newer disk mark of
-        this node.
+        """Calls `then` when the work that is running on this node now has finished, and all nodes have stored a new disk mark
+        of this node.
 
-        A disk mark says how far a node's disk has got. With it, every member refuses this node if it returns with an older
-        copy of its disk, which could have values whose tombstones are gone (T9).
+        A *disk mark* is a marker of how recent the data on a node's disk are. By the mark, the other nodes recognise and
+        refuse this node if it restarts from an older copy of its disk. Such a copy could have values whose tombstones were
+        dropped (T9).
         """
         self._barrier.ask(partial(self._disk_marks.publish, then, asker), asker)
 
     @property
     def publish_ms(self) -> float:
-        """Returns for how many milliseconds a member's answer to `quiesce` may be delayed after its work has ended, while all
-        members store its disk mark (T9).
+        """Returns how many milliseconds a node may need to have its disk mark stored by all nodes (T9).
+
+        A *disk mark* is a marker of how recent the data on a node's disk are. A node has its mark stored before it answers a
+        `Quiesce` message, so the asking node has to wait that much longer.
         """
         return self._disk_marks.publish_ms
 
     def answer_drop(self, link: Link, message: DropTombstones) -> None:
-        """Drops the dead records that the first owner names, and replies when that is done, or refuses.
+        """Drops the dead records that the first owner's message names, and replies afterwards. If this node cannot drop them,
+        it replies with a refusal.
 
-        The first owner has checked that every owner has these records or none, and that all members are quiescent.
+        The first owner has already checked that each owner's copy is the same or absent, and that no node is still working
+        with an older value.
         """
         refusal = self._refusal(message.epoch) or (0 if _is_whole(message) else messages.DAMAGED)
         if refusal:
@@ -488,8 +518,10 @@ def _records_in(message: CheckTombstones | DropTombstones) -> list[DeadRecord]:
 
 
 def _is_whole(message: CheckTombstones | DropTombstones) -> bool:
-    """Returns whether the message names at least one record, and its lists of row keys, digests and members have matching
-    lengths.
+    """Returns whether a message about tombstones is well-formed.
+
+    It must name at least one key, and have one digest for each key. Its list `members` must be empty, or have one entry for
+    each key.
     """
     count = len(message.row_keys)
     return bool(count) and len(message.digests) == DIGEST_BYTES * count and len(message.members) in (0, count)

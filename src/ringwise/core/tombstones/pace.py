@@ -26,10 +26,11 @@ STEP_MS = 10.0  # between two steps while it has work
 
 
 class CollectionPace(NodeProtocol):
-    """Decides how much work the tombstone collector may do in each step, which is one run of its timer.
+    """Decides how much work the tombstone collector may do in each *step*, which is one call of the collector's timer.
 
-    Clients' writes add to the collector's budget, so that collection keeps up with them. A *page* is the number of keys that
-    one search of the expiry index, or one frame, handles.
+    The collector has a budget of working time. Clients' writes add to that budget, so that collection keeps up with them. A
+    *page* is the portion of keys that the collector examines at once in the store's expiry index, or sends to an owner in one
+    message.
     """
 
     def __init__(self, shared: SharedState) -> None:
@@ -47,9 +48,10 @@ class CollectionPace(NodeProtocol):
         return self._account.may_work
 
     def begin_step(self) -> int:
-        """Sets the time budget and the page size for the collector's next step, from the load since its last step.
+        """Sets the time budget and the page size for the step that begins now, from the node's load since the last step.
 
-        Returns the weighted number of writes since then, in which removed members count, too.
+        Returns the number of writes since the last step. That number is scaled up if keys have fewer than USUAL_OWNERS
+        owners. It also includes several writes for each member that was removed from a collection.
         """
         # Until the removals of a turn are logged, the count of the store is too low by these.
         writes = max(0, self._store.written - self._written)
@@ -75,17 +77,19 @@ class CollectionPace(NodeProtocol):
         self._slept_ms = max(STEP_MS, next_ms - self._now.now_ms)
 
     def pay(self, found: int, looked: int) -> None:
-        """Charges the budget for one page of the search, which has examined `looked` entries of the expiry index, and has
-        found `found` dead records.
+        """Charges the budget for one page of the expiry index.
+
+        `looked` is the number of entries that the collector has examined. `found` is the number of tombstones and expired
+        records among them.
         """
         # For each record that it finds, the other owners find one that it has to drop. Stale entries are cheap.
         self._account.spend(cost_ms(KEY_READS * len(self._topology.owners[0]) * found or looked / 2))
 
     def _take_member_writes(self) -> int:
-        """Returns how many writes this step should count for members that were removed from collections, and notes them as
-        counted.
+        """Returns how many extra writes this step counts for the members that clients have removed from collections.
 
-        Each removed member counts as WRITES_PER_MEMBER writes, spread over SPREAD_MS.
+        Each removed member counts as WRITES_PER_MEMBER writes. These writes are spread over the steps of about SPREAD_MS, and
+        each is returned only once.
         """
         uncounted = WRITES_PER_MEMBER * self._store.removed_members - self._member_writes
         writes = ceil(uncounted * min(1.0, self._slept_ms / SPREAD_MS))

@@ -28,13 +28,15 @@ GENERATIONS = 3
 
 
 class Background(Protocol):
-    """A protocol that holds records for other nodes without running as a job, so that the quiescence barrier has to ask it.
-    The barrier sees all jobs by itself (core/jobs/).
+    """A part of the node that may hold records in memory, and write them later.
+
+    Tombstone collection has to wait until it holds none, because an old record could bring back a deleted value. Only parts
+    that do not run as background jobs implement this, since the quiescence barrier sees all jobs by itself (core/jobs/).
     """
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether the protocol holds no record that it might still write, here or at another node."""
+        """Returns whether this part of the node holds no record that it might still write, here or at another node."""
 
 
 @dataclass(eq=False, slots=True)
@@ -48,9 +50,10 @@ class _Question:
 
 
 class QuiescenceBarrier(NodeProtocol):
-    """Tells when all work that was under way on this node at some moment has ended.
+    """Tells when all work that was under way on this node at some moment has finished.
 
-    A *question* is one call of `ask` that waits for this. Questions are few, because each member asks one at a time.
+    A *question* is one call of `ask` that waits for this. Questions are few, because each member of the cluster asks one at a
+    time. A *turn* is one iteration of the event loop.
     """
 
     def __init__(
@@ -62,8 +65,9 @@ class QuiescenceBarrier(NodeProtocol):
     ) -> None:
         """Creates the barrier.
 
-        `has_steps` gets a request id, and tells whether a step that had begun by that request is still under way with a
-        receipt: the stored reply by which a second owner knows that the command has run (R19).
+        `has_steps` tells the barrier about forwarded updates and scripts, which their senders may still repeat (R19). It
+        takes the id of one of this node's requests. It returns whether such an operation began no later than that request,
+        and is still unfinished.
         """
         super().__init__(shared)
         self._hints = hints
@@ -74,10 +78,11 @@ class QuiescenceBarrier(NodeProtocol):
         self._turn.on(turn_end.QUIESCENCE, self.end_turn)
 
     def ask(self, then: Callable[[], None], asker: Hashable = None, absent: Sequence[NodeId] = ()) -> None:
-        """Calls `then` at the end of a turn, once all work that is under way now has ended, and also the work that follows
-        from it.
+        """Calls `then` at the end of a turn, once all work that is under way now has finished, including the work that it
+        starts.
 
-        The call replaces the last question of the same `asker`. Hints for the `absent` members do not hold it up (V12).
+        The call replaces any unanswered question of the same `asker`. Undelivered hints count as unfinished work, except for
+        the hints for the `absent` members (V12).
         """
         self._new[asker or then] = then, absent
         self._turn.asked |= turn_end.QUIESCENCE
@@ -100,11 +105,11 @@ class QuiescenceBarrier(NodeProtocol):
             self._turn.next |= turn_end.QUIESCENCE
 
     def _answer(self, question: _Question) -> bool:
-        """Calls the question's callback if all work that it waits for has ended, and the log is on the disk. Returns whether
-        it has done so.
+        """Calls the question's callback if the awaited work has finished and the commit log is synced. Returns whether it has
+        made the call.
 
-        Ending work can start more, as a read starts a repair. So each time the awaited work has ended, the question goes on
-        to wait for the work that is under way then, GENERATIONS times in all.
+        Work can start more work as it finishes, as a read starts a read repair. So the question waits GENERATIONS times, each
+        time for the work that is under way when the previous wait ends.
         """
         if not (self._hints.is_quiescent_without(question.absent) if question.absent else self._hints.is_quiescent):
             return False
@@ -124,10 +129,10 @@ class QuiescenceBarrier(NodeProtocol):
         return True
 
     def _is_on_disk(self, question: _Question) -> bool:
-        """Returns whether the log is synced up to where it ended when this method was first called for the question. That
-        first call asks for a sync.
+        """Returns whether the commit log is synced far enough to answer the question.
 
-        Otherwise a power failure could bring back records that this node has handed over to another node and deleted.
+        The first call for a question notes the present end of the log, and asks for a sync up to there. Without that sync, a
+        power failure could bring back records that this node has handed over to another node and then deleted.
         """
         store = self._store
         if question.log_position < 0:

@@ -63,7 +63,7 @@ QUIESCE_TIMEOUTS = 10  # A request to a hung member takes two request timeouts t
 
 
 class Candidate(NamedTuple):
-    """Is an expired record whose space the reclaimer may get back while a member is away."""
+    """An expired record whose space may be freed while some members of the cluster are down (the *absent* members)."""
 
     slot: int
     row_key: bytes
@@ -74,10 +74,11 @@ class Candidate(NamedTuple):
 
     @classmethod
     def of(cls, row_key: bytes, record: bytes, wall_ms: int) -> Candidate | None:
-        """Returns a candidate for this dead record, or None if it has no values or members whose space could be freed.
+        """Returns a candidate for the record of a deleted or expired key, or None if the record has no values whose space
+        could be freed.
 
-        It also returns None for a record that has to stay as it is: one in a `memory` bucket, a Paxos record of release
-        0.4.0, or a fallback node's incomplete record. A worker may call it.
+        It also returns None for a record that has to stay as it is: one in a bucket that evicts keys, one in the Paxos format
+        of release 0.4.0, or one that holds only a part of a collection. A worker thread may call this method.
         """
         if is_memory_row(row_key) or needs_conversion(record) or versions.is_partial(record):
             return None
@@ -91,7 +92,9 @@ class Candidate(NamedTuple):
 
     @property
     def weight(self) -> int:
-        """Returns as how many plain keys the candidate counts, in memory and in time."""
+        """Returns the cost of the candidate in memory and time, which grows with its number of versions. A key with one value
+        costs 1.
+        """
         return 1 + len(self.dead.state.siblings) // VERSIONS_OF_KEY
 
     def is_hidden_by(self, outage: Outage) -> bool:
@@ -100,8 +103,9 @@ class Candidate(NamedTuple):
         return outage.hides(*origin) if origin else outage.hides_key(self.dead)
 
     def covers(self, copy: bytes) -> bool:
-        """Returns whether this record has seen all writes of a peer's copy. For a large collection, `copy` may be a stub,
-        which has only the context.
+        """Returns whether this record includes all writes that a peer's `copy` of the key has seen.
+
+        For a large collection, `copy` may have only the causal context, without the members.
         """
         theirs = progress_of(copy) if is_stub(copy) else Progress.of(versions.seen_dots(copy))
         return Progress.of(self.dead.state).includes(theirs)
@@ -111,10 +115,12 @@ Copies = list[tuple[Candidate, list[NodeId]]]  # Each candidate comes with the p
 
 
 class Reclaimer(NodeProtocol):
-    """Frees the space of expired values while a member is away, and tombstone collection has to wait.
+    """Frees the space of expired values while tombstone collection has to wait for members of the cluster that are down.
 
-    It replaces an expired record by its *remainder*, the same record without values and members, if the absent members cannot
-    have heard of the key. It does so in rounds, in the slots of which this node is the first live owner.
+    If these *absent* members cannot have heard of a key, it replaces the key's expired record by its *remainder*: the same
+    record without its values. The proof comes from the *last contacts*, the times at which the other nodes last sent anything
+    to an absent member. A *candidate* is an expired record that may qualify. The reclaimer works in rounds, in the slots of
+    which this node is the first live owner.
     """
 
     def __init__(
@@ -144,10 +150,10 @@ class Reclaimer(NodeProtocol):
         return sorted(node for node in self._topology.members if not self._peers.is_up(node))
 
     def add(self, candidates: Sequence[Candidate]) -> None:
-        """Queues expired records for the next round, as far as there is room. It skips records from before the last contact
-        with an absent member.
+        """Queues candidates for the next round, as far as the round has room.
 
-        It queues nothing while all members are up, or while the cluster has the format of a release that is too old for
+        It skips a candidate that was written before this node's last contact with an absent member. It queues nothing while
+        all members are up. It also queues nothing while the cluster uses the data format of a release that does not know
         remainders (T6).
         """
         if candidates and (absent := self.absent) and self._topology.format >= FORMAT_BEFORE:
@@ -204,11 +210,11 @@ class Reclaimer(NodeProtocol):
                 self._replace([(each, peers) for each, peers in copies if each.is_hidden_by(outage)], absent)
 
     def _quiesce(self, absent: list[NodeId]) -> tuple[Outage, int]:
-        """Waits until all members that are up have ended their work under way, and have reported their last contacts with the
-        absent members.
+        """Waits until all members that are up have finished their running work, and have reported their last contacts.
 
-        Returns these contacts as an `Outage`, and a wall time up to which all later commands will find values expired. Raises
-        RemoteFailed if a member does not answer.
+        Returns these contacts as an `Outage`, together with the earliest wall-clock time that a member has reported. A value
+        that has expired by that time is expired for every later command on any node. Raises RemoteFailed if a member does not
+        answer.
         """
         answers = [remote.ask(QuiesceWithout, LastContact, absent) for remote in self._remotes.values()]
         own: list[LastContact] = []
@@ -226,10 +232,11 @@ class Reclaimer(NodeProtocol):
         return Outage([Contact(each.stamp, each.next_actor) for each in replies]), min(each.wall_ms for each in replies)
 
     def _compare(self, frame: list[Candidate], absent: list[NodeId]) -> Copies:
-        """Reads the peers' copies of the candidates. Returns the candidates for which no peer has a write that this node
-        lacks, each with the peers that have a copy.
+        """Reads the peers' copies of the candidates in `frame`, and returns the candidates for which no peer has a write that
+        this node lacks.
 
-        If an owner is absent, all peers are asked, because any of them may be its fallback node.
+        Each returned candidate comes with the list of the peers that have a copy. Usually only a key's owners are asked. If
+        one owner is absent, all peers are asked, because any peer may be a fallback node for that owner.
         """
         asked = defaultdict[NodeId, list[bytes]](list)
         copies = {each.row_key: (each, list[NodeId]()) for each in frame}
@@ -256,11 +263,11 @@ class Reclaimer(NodeProtocol):
         return [each for row_key, each in copies.items() if row_key not in objected]
 
     def _replace(self, copies: Copies, absent: list[NodeId]) -> None:
-        """Replaces each expired record by its remainder, here and at the peers that have a copy.
+        """Replaces each candidate's record by its remainder, here and at the peers that `copies` lists for the candidate.
 
-        Internal records with a command's reply (receipts) or a transaction's outcome (decisions) are dropped instead, because
-        their keys were never used before, so no older value can come back. A peer that misses its frame keeps the whole
-        record, until repair or a handover reaches it.
+        Internal records that hold a command's reply or a transaction's outcome are dropped instead. Their keys were never
+        used before, so no older value can come back. A peer that misses the message keeps the whole record, until
+        anti-entropy or hinted handoff brings it the remainder.
         """
         remainders = defaultdict[tuple[NodeId, NodeId], list[Row]](list)
         dropped = defaultdict[NodeId, list[Candidate]](list)
@@ -299,10 +306,10 @@ class Reclaimer(NodeProtocol):
             self._job.pause()
 
     def _replace_own(self, each: Candidate) -> Row | None:
-        """Replaces this node's expired record by its remainder, and returns the row to send to the other copies.
+        """Replaces this node's expired record by its remainder, and returns the write to send to the peers that have a copy.
 
-        Returns None if the record has changed since it was compared, or cannot be written now. It also returns None for a
-        linearizable key, which an agreed step ends instead.
+        Returns None if the record differs from the candidate by now, or if it cannot be written at present. For a
+        linearizable key it also returns None, after it has asked the owners to delete the key by Paxos instead.
         """
         slot = each.slot
         row_key = each.row_key
@@ -331,10 +338,10 @@ class Reclaimer(NodeProtocol):
     # -- for the rounds of any member
 
     def answer(self, link: Link, message: QuiesceWithout) -> None:
-        """Replies to a peer with this node's last contact with the absent members, once the work that this node has under way
-        has ended.
+        """Replies to a peer with this node's last contact with the absent members, once this node's running work has
+        finished.
 
-        A message with a wrong epoch gets no reply, and the asker gives up.
+        The message gets no reply if this node refuses its topology epoch. The peer then times out.
         """
         if message.absent and not self._refuse_epoch(message.epoch):
             self._when_quiescent(
@@ -351,7 +358,9 @@ class Reclaimer(NodeProtocol):
 
 
 def _frames(candidates: list[Candidate], factor: int) -> Iterator[list[Candidate]]:
-    """Yields the candidates in groups that each fill about `factor` frames. A group belongs to one incarnation of one bucket
+    """Yields the candidates in groups, each of which fills about `factor` network messages.
+
+    All keys of a group have the same bucket prefix. So a group never mixes buckets, nor keys from before and after a flush
     (T5).
     """
     frames = defaultdict[bytes, list[Candidate]](list)

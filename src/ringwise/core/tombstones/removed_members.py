@@ -24,16 +24,17 @@ WAITING_MAX = 64  # collections, whose states stay in memory. Then the collector
 
 
 class _Run(NamedTuple):
-    """Some entries of the tree of removed members."""
+    """A range of the removed members of one collection, by their indexes in `state.removed`."""
 
     state: IndexedCollection
     ranks: range
 
 
 class RemovedMembers(NodeProtocol):
-    """Lists the removed members of which living collections still have versions, so that tombstone collection can drop these.
+    """Lists the members that were removed from collections, so that tombstone collection can drop the tombstones of these
+    members.
 
-    The collections take turns, so a large one holds up no other.
+    The collections wait in a queue and take turns, so a large one holds up no other.
     """
 
     def __init__(self, shared: SharedState) -> None:
@@ -48,9 +49,10 @@ class RemovedMembers(NodeProtocol):
         self.waiting.setdefault(row_key, _Run(state, range(state.removed.size)))
 
     def find(self, limit: int, then: Callable[[list[tuple[int, DeadRecord]], int], None]) -> None:
-        """Has a worker examine the next `limit` removed members of the waiting collections.
+        """Has a worker thread examine the next `limit` removed members of the waiting collections, and then calls `then`.
 
-        `then` gets the members that were removed long enough ago, each with its slot, and the number of members examined.
+        The first argument of `then` lists the members that were removed more than `collect_after_ms` ago, each with the slot
+        of its collection. The second argument is the number of members examined.
         """
         runs: dict[bytes, _Run] = {}
         left = limit

@@ -56,8 +56,11 @@ class RoundFailed(Exception):
 
 
 class Round(NodeProtocol):
-    """Runs one round of tombstone collection on the fiber of the collector's job. Each method that waits may raise
-    RoundFailed.
+    """Runs one round of tombstone collection: it checks some *dead records*, those of deleted or expired keys, with all their
+    owners, and has them dropped.
+
+    The round runs on a fiber, which the collector resumes in each *step*, one call of the collector's timer. A *frame* is one
+    network message, and a *stamp* is a timestamp of the hybrid clock. Each method that waits may raise RoundFailed.
     """
 
     def __init__(
@@ -77,10 +80,11 @@ class Round(NodeProtocol):
         return bool(self._unsent) and self._sent_ms == self._now.now_ms
 
     def run(self) -> None:
-        """Checks the dead records with all owners, waits until all members are quiescent, checks again, and has the records
-        dropped.
+        """Checks the dead records with all owners, waits until all nodes have finished their running work, checks the records
+        again, and has them dropped.
 
-        A record to which an owner objects is left out. Raises RoundFailed if a member refuses, or does not answer in time.
+        A record is left out if an owner has a different copy, or does not consider it dead. Raises RoundFailed if a node
+        refuses, or does not answer in time.
         """
         self._check(floor=0)
         if self._candidates.records:
@@ -92,11 +96,10 @@ class Round(NodeProtocol):
     # -- the phases
 
     def _check(self, floor: int) -> None:
-        """Asks all owners about the round's dead records, and keeps only those that each owner has with the same digest, or
-        not at all.
+        """Asks all owners about the round's records, and keeps only the records that every owner agrees to drop.
 
-        `floor` is 0 in the first check. In the second, it is a stamp, and the owners refuse frames with older stamps from
-        then on.
+        An owner agrees if its copy is dead and has the same digest, or if it has no copy. `floor` is 0 in the first check. In
+        the second check it is a stamp, and the owners refuse writes in frames with older stamps from then on.
         """
         for owner, records, reply in self._ask_owners(self._candidates.by_owner, partial(self._ask_to_check, floor)):
             self._note_agreement(owner, records, reply.positions)
@@ -106,9 +109,7 @@ class Round(NodeProtocol):
             self._candidates.records.discard(records[position])
 
     def _wait_for_quiescence(self) -> int:
-        """Issues a stamp, waits until all members have ended the work that they had under way at that time, and returns the
-        stamp.
-        """
+        """Issues a stamp, waits until all nodes have finished the work that was running at that time, and returns the stamp."""
         me = self._peers.me
         stamp = self._clock.issue()
         self._sent_ms = self._now.now_ms
@@ -127,7 +128,8 @@ class Round(NodeProtocol):
     def _drop(self, stamp: int) -> None:
         """Has all owners drop the checked records, and waits for their replies.
 
-        This node drops its copies last, so that it finds a record again if another owner does not get the frame.
+        This node drops its own copies last. If another owner misses the request, this node thus still has the records, and
+        finds them again for a later round.
         """
         self._clock.floor = max(self._clock.floor, min(stamp, self._clock.last))  # V7: it may have been set back
         me = self._peers.me
@@ -161,8 +163,8 @@ class Round(NodeProtocol):
         """Sends each owner its records in frames, by calling `ask`. Yields (owner, records of the frame, reply) for each
         reply.
 
-        An owner gets one frame in each step of the collector, so that turns stay short, and has at most `in_flight_max`
-        unanswered frames.
+        An owner gets at most one frame in each step, so that the event loop is never held up for long. An owner has at most
+        `in_flight_max` unanswered frames.
         """
         began_ms = self._sent_ms = self._now.now_ms
         self._unsent = dict.fromkeys(sorted(owners), 0)
@@ -183,8 +185,8 @@ class Round(NodeProtocol):
     def _take_frame(self, owner: NodeId, began_ms: float) -> list[DeadRecord]:
         """Returns the next records to send to an owner, and notes them as sent.
 
-        The list is empty if the owner's link has no room, or if it is too early: the frames of one check or drop are spread
-        over up to PHASE_MS from `began_ms`.
+        The list is empty if the link to the owner is down or congested, or if the next frame is not due yet. The frames to
+        one owner are spread over up to PHASE_MS, which begin at `began_ms`.
         """
         link = self._peers.links.get(owner)
         if owner != self._peers.me and (link is None or not link.ready()):
@@ -212,9 +214,10 @@ class Round(NodeProtocol):
 
 
 def _columns(records: list[DeadRecord]) -> tuple[list[bytes], bytes, list[bytes | None]]:
-    """Splits dead records into the columns of a message: row keys, joined digests, and member names.
+    """Splits a list of tombstones, each a (key, digest, member name), into three fields of a message.
 
-    The list of member names is empty if all records are whole keys.
+    The fields are the keys, the concatenated digests, and the member names. A member name is None unless the tombstone is
+    that of one member of a collection. If all names are None, the third field is an empty list.
     """
     members = [member for _, _, member in records]
     has_members = members.count(None) < len(members)

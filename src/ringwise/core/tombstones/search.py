@@ -39,7 +39,10 @@ ROUND_KEYS_MIN, ROUND_KEYS_MAX = 5_000, 100_000
 
 
 class Candidates:
-    """Has the dead records for one round of collection, all found under one epoch of the topology."""
+    """The records of deleted or expired keys that one round of tombstone collection tries to drop.
+
+    All of them were found under one epoch of the topology.
+    """
 
     def __init__(self, epoch: int) -> None:
         self.epoch = epoch
@@ -55,13 +58,22 @@ class Candidates:
             self.by_owner.setdefault(owner, []).append(record)
 
     def make_room(self, keys: int) -> None:
-        """Lets the round take `keys` more records, up to ROUND_KEYS_MAX, if it has any records yet."""
+        """Raises the number of records that the round may take by `keys`, to at most ROUND_KEYS_MAX.
+
+        It does nothing while the round has no records.
+        """
         if self.records:
             self.room = min(self.room + keys, ROUND_KEYS_MAX - len(self.records))
 
 
 class DeadRecordSearch(NodeProtocol):
-    """Finds dead records for tombstone collection, page by page, in the slots of which this node is the first owner."""
+    """Finds dead records for tombstone collection, in the slots of which this node is the first owner.
+
+    A *dead record* is that of a deleted or expired key, or of a member that was removed from a collection. The *expiry index*
+    of the store lists keys by the time at which they are due for collection. A *page* is the portion of entries that the
+    search examines at once. A *round* checks the found records with all owners, and drops them. A *step* is one call of the
+    collector's timer.
+    """
 
     def __init__(
         self,
@@ -99,8 +111,9 @@ class DeadRecordSearch(NodeProtocol):
 
     @property
     def away(self) -> list[NodeId]:
-        """Returns the members that keep a round from beginning: those that are down, or else those that are still copying
-        their data.
+        """Returns the nodes that keep a round from beginning.
+
+        These are the nodes that are down. If all nodes are up, they are the new nodes that are still copying their data.
         """
         return self._reclaimer.absent or sorted(self._topology.bootstrapping)
 
@@ -115,12 +128,18 @@ class DeadRecordSearch(NodeProtocol):
         self.taken = Candidates(0)
 
     def note_postponed(self, records: int, members: list[NodeId]) -> None:
-        """Notes for `status` how many dead records have to wait, and for which members. With (0, []), no record waits."""
+        """Notes for `ringwise status` how many dead records could not be collected, and which nodes (`members`) were the
+        reason.
+
+        The arguments 0 and [] clear that information.
+        """
         self.postponed = records
         self.postponed_for = members
 
     def forget(self) -> None:
-        """Discards the records and collections that were found for the next round. They are due again later."""
+        """Discards the records and collections that were found for the next round. The expiry index will list them again
+        later.
+        """
         self.found = Candidates(self._topology.epoch)
         self._members.waiting.clear()
 
@@ -128,7 +147,9 @@ class DeadRecordSearch(NodeProtocol):
 
     @property
     def next_page_ms(self) -> float:
-        """Returns when the next page of removed members or of the expiry index is due."""
+        """Returns when the next page is due: at once if a collection has removed members left to examine, and otherwise when
+        the expiry index is to be read again.
+        """
         return SOON if self._members.waiting else self._next_index_ms
 
     @property
@@ -144,10 +165,10 @@ class DeadRecordSearch(NodeProtocol):
         self._find()
 
     def _find(self) -> None:
-        """Asks for the next page if one is due, and the budget and the next round have room.
+        """Starts to examine the next page, if one is due, the collector has working time left, and the next round has room.
 
-        The page comes from the expiry index, or from the removed members of collections that the index has named. The two
-        take turns.
+        A page comes from one of two sources, which take turns: the expiry index, or the removed members of the collections
+        that were found in that index.
         """
         is_full = self.found.room <= 0 or not self._pace.may_work or self._fields.is_full
         is_early = self._now.now_ms < self.next_page_ms or self._looks_left <= 0
@@ -171,9 +192,10 @@ class DeadRecordSearch(NodeProtocol):
     def _find_in_outage(
         self, limit: int, then: DueCallback, on_living: Callable[[bytes, IndexedCollection], None]
     ) -> None:
-        """Reads one page of the expiry index while a member is away, when no round of collection can begin.
+        """Reads one page of the expiry index while a node is away, so that no round can begin.
 
-        The dead records go to the reclaimer, which frees the space of their values meanwhile. So `then` gets no records.
+        The dead records go to the `Reclaimer`, which frees the space of their values in the meantime. So `then` is called
+        with an empty list of records.
         """
         candidates = list[Candidate | None]()
         since_ms = self._now.wall_ms - self._config.collect_after_ms
@@ -188,8 +210,10 @@ class DeadRecordSearch(NodeProtocol):
         self._local.find_due(min(limit, PAGE_NAMES // 2), self.live_slots(), True, found, on_living, on_dead)
 
     def _add_collection(self, epoch: int, row_key: bytes, state: IndexedCollection) -> None:
-        """Queues the cleanup of a living collection: of its expired fields, of the versions that removed members have left,
-        and of the members of a type that a later write has replaced.
+        """Queues the cleanup of a collection that still exists.
+
+        The cleanup removes up to three things: expired hash fields, the tombstones of removed members, and members that are
+        left from a time when the key had another type.
         """
         if 0 < state.totals.first_expiry_ms <= self._now.wall_ms - self._config.collect_after_ms:
             self._fields.add(row_key)
@@ -215,10 +239,10 @@ class DeadRecordSearch(NodeProtocol):
         self._on_page()
 
     def _add_found(self, epoch: int, records: list[tuple[int, DeadRecord]], looked: int) -> None:
-        """Adds the dead records of a finished page to the next round, and charges the budget for the `looked` entries
-        examined.
+        """Adds the dead records of a finished page to the next round, and charges the collector's time budget for the page.
 
-        Each record comes with its slot. The records are ignored if the topology has changed since `epoch`.
+        `records` has pairs of a slot and a record. `looked` is the number of entries examined. The records are ignored if the
+        topology has changed since `epoch`.
         """
         self._is_finding = False
         self._looks_left -= max(looked, self._pace.portion)
@@ -240,7 +264,9 @@ class DeadRecordSearch(NodeProtocol):
     # -- slots
 
     def _own_slots(self) -> bytes:
-        """Returns a byte for each slot: 1 if this node is its first owner, and the slot is not moving to other owners (T4)."""
+        """Returns a byte for each slot. The byte is 1 if this node is the slot's first owner and the slot is not moving (T4),
+        and otherwise 0.
+        """
         topology = self._topology
         me = self._peers.me
         if self._first_owned[0] != topology.epoch:
@@ -250,7 +276,9 @@ class DeadRecordSearch(NodeProtocol):
         return self._first_owned[1]
 
     def live_slots(self) -> bytes:
-        """Returns a byte for each slot: 1 if this node is its first live owner."""
+        """Returns a byte for each slot. The byte is 1 if this node is the first of the slot's owners that are up, and
+        otherwise 0.
+        """
         if self._first_live[0] != (state := (self._topology.epoch, self.away)):
             me = self._peers.me
             is_up = self._peers.is_up

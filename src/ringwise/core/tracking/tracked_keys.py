@@ -38,16 +38,17 @@ GATHER_MS = 50  # for the other owners to report the same change of a key with a
 
 
 class Tracker(Protocol):
-    """A connection with a cache (server/connection/tracker.py)."""
+    """The connection of a client that caches keys, and has turned on `CLIENT TRACKING` (server/connection/tracker.py)."""
 
     prefixes: list[bytes]
 
     def buckets(self) -> Collection[int]:
-        """Returns the numbers of the buckets in which the connection's prefixes apply."""
+        """Returns the numbers of the buckets in which the client tracks key prefixes (`CLIENT TRACKING ... BCAST PREFIX`)."""
 
     def invalidate(self, bucket: int, key: bytes, checksums: Collection[bytes]) -> None:
-        """Queues an invalidation of the key for the client. `checksums` are those of the records that the owners have
-        reported.
+        """Queues an invalidation of the key for the client.
+
+        `checksums` has the checksum of the key's new record from each owner that has reported the change.
         """
 
     def send(self) -> None:
@@ -81,11 +82,11 @@ class _Gathered:
 
 
 class TrackedKeys(NodeProtocol):
-    """Keeps the keys that this node's clients may have cached, watches them at their owners, and invalidates them when they
-    change.
+    """Keeps the keys that this node's clients may have cached (`CLIENT TRACKING`), and invalidates them when they change.
 
-    The messages between this node and the owners are numbered within a *session*. If one may be lost, a new session begins,
-    and all clients drop their caches. Nothing is sent until a client has read a key, or has named a prefix.
+    This node *watches* the keys: it asks their owners to report changes. A client may also track all keys with certain
+    *prefixes*. The messages between this node and the owners are numbered within a *session*. If a message may be lost, a new
+    session begins, and all clients drop their caches. Nothing is sent until a client has read a key, or has named a prefix.
     """
 
     def __init__(self, shared: SharedState) -> None:
@@ -116,8 +117,9 @@ class TrackedKeys(NodeProtocol):
     # -- clients
 
     def add(self, tracker: Tracker, done: Callable[[], None]) -> None:
-        """Registers a connection that tracks keys, or notes that it has more prefixes. Calls `done` when all members that are
-        up know its prefixes.
+        """Registers a connection that tracks keys, or notes that a registered connection has more prefixes.
+
+        Calls `done` when all nodes that are up know the connection's prefixes, or at once if it has none.
         """
         self.trackers[tracker] = None
         self._timer.wake()
@@ -128,8 +130,10 @@ class TrackedKeys(NodeProtocol):
             done()
 
     def remove(self, tracker: Tracker) -> None:
-        """Unregisters a connection. Its keys stay watched until they change or are evicted, or until no connection tracks
-        keys any more.
+        """Unregisters a connection.
+
+        The connection's keys stay watched until they change, until newer keys push them out of this node's table, or until no
+        connection tracks keys any more.
         """
         del self.trackers[tracker]
         if tracker in self._with_prefixes:
@@ -248,11 +252,11 @@ class TrackedKeys(NodeProtocol):
         self._broadcast(row_key, self._gathered.pop(row_key).checksums.values())
 
     def _note_expiry(self, change: KeyChange) -> None:
-        """Invalidates an expired key with a tracked prefix when the first report of it arrives, and ignores further reports of
-        that expiry.
+        """Handles an owner's report that a key with a tracked prefix has expired. Only the first report of an expiry
+        invalidates the key.
 
-        Each owner finds the expiry at another moment, but only when it has passed by all clocks. So the first report is
-        enough.
+        Each owner notices the expiry at another moment, but none reports it before the key has expired by the clocks of all
+        nodes. So no client can read the old value after the first report.
         """
         if (expiry := (change.row_key, change.checksum)) not in self._expiries:
             self._expiries[expiry] = None
@@ -312,10 +316,10 @@ class TrackedKeys(NodeProtocol):
         self._drop_caches(list(self.trackers))
 
     def _drop_caches(self, trackers: list[Tracker]) -> None:
-        """Tells these clients to drop their whole caches, and sends all tracked prefixes to the members again.
+        """Tells these clients to drop their whole caches, and sends all tracked prefixes to all nodes again.
 
-        Until the members have the prefixes, a client may cache values whose changes nobody reports. So a client with prefixes
-        drops its cache once more afterwards.
+        Until the nodes have the prefixes, a client may cache values whose changes nobody reports. So each of these clients
+        that tracks prefixes drops its cache once more when the nodes have confirmed them.
         """
         self._drop_all(trackers)
         if self._with_prefixes:
@@ -326,10 +330,11 @@ class TrackedKeys(NodeProtocol):
             tracker.drop_all()
 
     def _go_on(self) -> float:
-        """Does the periodic work of tracking, and returns when to run next.
+        """Does the periodic work of tracking, and returns when to call it again.
 
-        It restarts the session if an owner is silent, or a member has come or gone. It also probes the owners, evicts keys,
-        and sends due invalidations.
+        It restarts the session if an owner is silent, or if a node has come up or gone down. It asks the owners whether a
+        report is missing. It invalidates the keys that have no live owner, and the oldest keys if too many are tracked. It
+        also sends the invalidations that are due.
         """
         if not self.trackers:
             return inf

@@ -69,8 +69,10 @@ class _Watcher:
 
 
 class WatchedKeys(NodeProtocol):
-    """Reports changes and expiries of this owner's keys to the nodes that watch them. It costs a write nothing while no node
-    watches.
+    """Reports changes and expiries of this owner's keys to the nodes that watch them.
+
+    A node *watches* the keys, or key prefixes, that its clients cache (`CLIENT TRACKING`). A *row key* is a key with its
+    bucket's prefix. While no node watches, writes have no extra cost.
     """
 
     def __init__(self, shared: SharedState) -> None:
@@ -136,10 +138,12 @@ class WatchedKeys(NodeProtocol):
         return watcher.pop(row_key, checksum)
 
     def _time_expiry(self, watcher: _Watcher, row_key: bytes, number: int, since_ms: int, ahead_ms: int) -> None:
-        """Schedules a report for the next expiry of a watched key after `since_ms`, and first loads its record if necessary.
+        """Schedules a report for the next expiry of a watched key after `since_ms`. The key's record is loaded first if
+        necessary.
 
-        `number` identifies the watch. The watcher's clock may be `ahead_ms` behind this node's clock, and the key has to be
-        gone by both clocks.
+        `number` identifies the watcher's request; nothing happens if that request is no longer the current one for the key.
+        This node's clock may be `ahead_ms` ahead of the watcher's clock. The report is delayed by that much, so that the key
+        has expired by both clocks.
         """
         if watcher not in self.watchers.values() or watcher.keys.get(row_key) != (number, 0):
             return
@@ -160,10 +164,10 @@ class WatchedKeys(NodeProtocol):
     # -- changes
 
     def _note_stored(self, chunks: list[bytes]) -> None:
-        """Reports to each watching node which of its keys, and of the keys with its prefixes, were changed by `chunks`, the
-        rows that this turn has logged.
+        """Tells each watching node which of its watched keys have just been written. Keys that match its prefixes count, too.
 
-        It runs at the end of the turn, before any reply that shows the new records.
+        `chunks` has the encoded writes that this iteration of the event loop has logged. The method runs at the end of the
+        iteration, before any reply shows the new records.
         """
         # hot path
         row_keys = {
@@ -179,10 +183,10 @@ class WatchedKeys(NodeProtocol):
                 watcher.report(changes)
 
     def _with_checksums(self, row_keys: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
-        """Returns each changed row key with the checksum of its present record.
+        """Returns each of these changed row keys together with the checksum of its present record.
 
-        A key whose record is gone is left out: its tombstone was collected, which clients cannot see. In a `memory` bucket
-        such a key is included, because it may have been evicted.
+        A key without a record is left out, because its change was the collection of a tombstone, which clients cannot see. In
+        a bucket that evicts keys, such a key is included, because the change may have been an eviction.
         """
         found = [(row_key, self._store.find(slot_of_row(row_key), row_key)) for row_key in row_keys]
         return [
@@ -219,9 +223,9 @@ class WatchedKeys(NodeProtocol):
 
 
 def _next_expiry(record: bytes, since_ms: int) -> int:
-    """Returns when the key or one of its hash fields next expires after `since_ms`, or NEVER.
+    """Returns the first time after `since_ms` at which the record's key or one of its hash fields expires, or NEVER.
 
-    If that needs pages which are not in memory, it returns the earliest expiry that the record has.
+    If the exact answer would need a disk read, it returns the record's earliest expiry, even if that is before `since_ms`.
     """
     try:
         return without_waiting(expiries_around, record, since_ms).next_ms

@@ -52,7 +52,11 @@ class _Copy:
 
 
 class RecentReads:
-    """Caches the reads of one bucket for `cache_ms`, so that a hot key is read without asking the other owners."""
+    """Caches the reads of one bucket for `cache_ms`, so that a hot key is read without asking the other owners.
+
+    If this node coordinates the writes of a key, the cache only remembers that this node's own record is up to date. If this
+    node forwards the writes to another node, the cache keeps a copy of the record.
+    """
 
     def __init__(
         self, reads: ReadCoordinator, store: Store, topology: Topology, me: NodeId, now: TurnClock, bucket: Bucket
@@ -68,9 +72,10 @@ class RecentReads:
         self._copies: OrderedDict[bytes, _Copy] = OrderedDict()
 
     def get(self, key: bytes, level: Level, sink: Sink, index: int, about: About | None = None) -> None:
-        """Answers a read from the cache if it can. Otherwise it reads through `ReadCoordinator.get`, and notes the result.
+        """Reads a key, and passes its record to `sink`. The record comes from the cache if possible.
 
-        The levels `strong`, `all` and `linearizable` bypass the cache.
+        Otherwise `ReadCoordinator.get` reads the key, and the result may be cached. The levels `strong`, `all` and
+        `linearizable` bypass the cache.
         """
         bucket = self._bucket
         if level.repair or level.linearizable:
@@ -94,7 +99,10 @@ class RecentReads:
         self._reads.get(key, level, sink, index, bucket, about)
 
     def forget(self, key: bytes) -> None:
-        """Drops the cached copy of a key that a client of this node is writing. Later reads wait for that write (B1)."""
+        """Drops the cached copy of a key, because a client of this node is writing the key.
+
+        Later reads then miss the cache, and so are ordered after that write (B1).
+        """
         self._copies.pop(key, None)
 
     def _copy(self, key: bytes, level: Level) -> _Copy:
@@ -110,9 +118,10 @@ class RecentReads:
         return copy
 
     def _note(self, key: bytes, began_ms: float, record: bytes) -> None:
-        """Notes that this node may answer reads of the key alone until `cache_ms` after `began_ms`.
+        """Allows this node to answer reads of the key alone until `cache_ms` after `began_ms`.
 
-        It does so only if its own record equals `record`, which a quorum read has found, and is not linearizable.
+        `record` is the result of a quorum read that began at `began_ms`. Nothing is allowed if this node's own record differs
+        from `record`, or if the key is linearizable.
         """
         local_record = self._record(key)
         if (

@@ -81,9 +81,12 @@ class WriteRequest(BatchRequest["WriteBatch"]):
 
 
 class WriteBatch(QuorumBatch[WriteRequest]):
-    """The writes of one turn with the same bucket and consistency level, which are logged, sent and counted together.
+    """Writes with the same bucket and consistency level, which are logged, sent and counted together.
 
-    A write is identified by its *position*, which is its index in `rows`.
+    They all begin in one iteration of the event loop. Each write has a *row* in `rows`, which holds its key and its new
+    record. The index of that row is the write's *position*. A *row key* is a key with its bucket's prefix. A *dot* is the id
+    of a version: an actor, which is one of its writer's ids, and a counter. The actors that this node has used since its last
+    start begin with `actor_prefix`.
     """
 
     blind: bool  # plain SETs, which are written again if an owner knows a greater stamp (V5)
@@ -121,23 +124,27 @@ class WriteBatch(QuorumBatch[WriteRequest]):
 
     @property
     def below_majority(self) -> bool:
-        """Returns whether W is less than a majority, so that a write may succeed without any owner that knows a greater stamp
-        (V5).
+        """Returns whether W is less than a majority of the owners.
+
+        If so, a write may succeed without reaching any owner that has an earlier write with a greater timestamp (V5).
         """
         return 2 * self.need <= len(self.replicas.owners)
 
     @property
     def prefix(self) -> bytes:
-        """Returns the prefix of the batch's row keys, which names the bucket and its incarnation (T5); b"" if it has no rows."""
+        """Returns the prefix that all row keys of the batch share, or b"" if the batch has no rows.
+
+        The prefix identifies the bucket, and changes with each flush of the bucket (T5).
+        """
         return self.rows[0][1][:BUCKET_BYTES] if self.rows else b""
 
     def may_follow_greater_stamp(self, position: int) -> bool:
-        """Returns whether a majority of the owners may already have had a version with a greater stamp when the SET at this
-        position began (V5).
+        """Returns whether the SET at this position may have begun after a majority of the owners had stored a version with a
+        greater timestamp (V5).
 
-        That is possible until at least half of the owners have acknowledged the SET without reporting such a stamp. This node
-        counts among those even before its log has the write. Call this before an acknowledgement that reports a greater stamp
-        is counted.
+        That is ruled out once half of the owners have acknowledged the SET without reporting a greater timestamp. This node
+        counts among those owners even before it has logged the SET. Call this method before counting an acknowledgement that
+        reports a greater timestamp.
         """
         replicas = self.sets[position]
         without = self.tally.answered(position)
@@ -146,7 +153,11 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         return 2 * replicas.votes(without, False) < len(replicas.owners)
 
     def close(self) -> None:
-        """Turns the rows into the columns that are logged and sent. No row may be added afterwards."""
+        """Splits the rows into one sequence for each field (slots, row keys, records and so on), ready for logging and
+        sending.
+
+        No row may be added afterwards.
+        """
         self.slots, self.row_keys, bases, self.records, self.sinks, self.indexes = zip(*self.rows, strict=True)
         sent = self.records
         if self.has_collections and not self.in_pages:
@@ -165,7 +176,10 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         return dict(positions)
 
     def find_write(self, row_key: bytes, dot: Dot, actor_prefix: bytes) -> IssuedWrite | None:
-        """Returns the write of this key that got the dot, or None if it is not in this batch or its client has an answer."""
+        """Returns the write that has created the version `dot` of this key.
+
+        Returns None if this batch has no such write, or if the write's client has its answer already.
+        """
         for position in range(self._indexed_rows, len(self.rows)):
             for write_id, write in self.writes_at(position, actor_prefix):
                 self._writes[write_id] = position, write
@@ -176,17 +190,21 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         return write if self.state is OPEN or self.tally.is_open(position) else None
 
     def writes_at(self, position: int, actor_prefix: bytes) -> Iterator[tuple[WriteId, IssuedWrite]]:
-        """Yields the id and the write of the row at this position. Yields nothing for a repair, or if the row wrote no value."""
+        """Yields at most one pair for the write at this position: its (row key, dot), and the write as an `IssuedWrite`.
+
+        Yields nothing if the batch is a repair, or if the write has stored no value, as a deletion does.
+        """
         _, row_key, _, record, sink, index = self.rows[position]
         if not self.is_repair and (dot := dot_of(record, actor_prefix)) is not None:
             yield (row_key, dot), IssuedWrite(record, self.blind, partial(sink.is_abandoned, index))
 
 
 def dot_of(record: bytes, actor_prefix: bytes) -> Dot | None:
-    """Returns the dot of this node's last write in a record, or None if there is none or it wrote no value.
+    """Returns the id, as (actor, counter), of the last version that this node has written in a record.
 
-    All actors of this node begin with its id. Those that it has used since its last start begin with `actor_prefix`, and
-    count as later than the others (V2).
+    Returns None if the record has no version of this node, or if the last one is no value, as after a deletion. An *actor* is
+    a name under which a node writes, and begins with that node's id. The actors that this node has used since its last start
+    begin with `actor_prefix`. Their versions count as later than those of its other actors (V2).
     """
     own = [
         each
@@ -198,7 +216,12 @@ def dot_of(record: bytes, actor_prefix: bytes) -> Dot | None:
 
 
 class WriteBatches(NodeProtocol):
-    """Collects the writes of a turn into batches, and keeps each batch from its first write to its last answer."""
+    """Collects writes into batches, and keeps each batch from its first write to its last answer.
+
+    A batch is *open*, and takes writes, until the present iteration of the event loop ends. A write's *position* is its index
+    in its batch. A *dot* is the id of a version: an *actor*, which is one of the names under which a node writes, and a
+    counter.
+    """
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -209,17 +232,17 @@ class WriteBatches(NodeProtocol):
     def avoid_proposed(self, row_key: bytes) -> None:
         """Makes the next write of the key use a new actor, if this node has proposed a record for the key by Paxos.
 
-        Call it before a write that does not replace the proposed record, because that record has dots that are not in the
-        store, and the write would otherwise issue them a second time (V2).
+        Call it before a write that does not replace the proposed record. The dots of that record are not in the store, so a
+        write under the old actor would issue the same dots again (V2).
         """
         if row_key in self.proposed:
             self._dots.retire(self.proposed[row_key][1])
 
     def open_apart(self, like: WriteBatch, stored_at: NodeId) -> WriteBatch:
-        """Returns a separate open batch, with the owners and level of `like`, for changes that `stored_at` has stored
-        already.
+        """Returns a separate open batch for changes that the owner `stored_at` has stored already.
 
-        That owner counts as having acknowledged the batch, and is not sent it (R12).
+        The batch has the same owners and consistency level as the batch `like`. It is not sent to `stored_at`, and that owner
+        counts as having acknowledged it (R12).
         """
         batch = self.open.get(like.apart)
         if batch is None or batch.stored_at != stored_at:
@@ -234,10 +257,10 @@ class WriteBatches(NodeProtocol):
     def add(
         self, batch: WriteBatch, slot: int, row_key: bytes, local_record: bytes, record: bytes, sink: Sink, index: int
     ) -> bytes:
-        """Adds a record to an open batch. If this node stores the batch, the record also replaces `local_record` in the
-        memtable.
+        """Adds the write of `record` to an open batch, and returns the key's new record on this node.
 
-        Returns the record that this node has now. If it raises PageUnreadable, it has changed nothing.
+        If this node keeps a copy of the batch's keys, the new record also replaces `local_record` in the memtable. If the
+        call raises PageUnreadable, it has changed nothing.
         """
         base = local_record[CHECKSUM]
         state = record
@@ -293,11 +316,16 @@ class WriteBatches(NodeProtocol):
         sloppy: bool = False,
         synced: bool = False,
     ) -> WriteBatch:
-        """Returns the open batch for a repair or a repeated write with these settings, and creates it if there is none.
+        """Returns the open batch for a repair or a repeated write with these settings, and creates the batch if there is
+        none.
 
-        `first` is the batch in which a repeated write was sent before (T4, V5). Its scope, and whether it is local, sloppy
-        and synced, override the arguments. `blind` says that the writes are plain SETs. `need` is the number of
-        acknowledgements to wait for. `is_stored` says that this node stores the record even if it is no serving owner.
+        `need` is the number of acknowledgements to wait for, and `scope` says in which data centres they count. `blind` says
+        that the writes are SETs without a causal context. `in_pages` makes the owners fetch what they lack of large records.
+        `is_stored` makes this node store the records even if it does not serve the slot. `synced` makes an owner sync its log
+        before it acknowledges.
+
+        For a repeated write, `first` is the batch in which the write was sent before (T4, V5). The settings of `first` then
+        override `scope`, `is_stored`, `sloppy` and `synced`.
         """
         is_repair = not blind if is_repair is None else is_repair
         number = self._topology.owner_set[slot]
@@ -329,7 +357,9 @@ class WriteBatches(NodeProtocol):
         return batch
 
     def close(self) -> list[WriteBatch]:
-        """Closes all open batches and returns those with writes. A batch that is too large for one frame is split (B3)."""
+        """Closes all open batches, and returns those that have writes. A batch that is too large for one network message is
+        split (B3).
+        """
         parts: list[WriteBatch] = []
         for batch in self.open.values():
             if batch.rows:
@@ -340,7 +370,10 @@ class WriteBatches(NodeProtocol):
         return parts
 
     def _parts(self, batch: WriteBatch) -> list[WriteBatch]:
-        """Splits a batch into closed batches that each fit into a frame, and returns them."""
+        """Splits a batch into closed batches that each fit into one network message, and returns them.
+
+        A part is larger only if it has a single oversized record, or writes that must travel together.
+        """
         size_max = self._config.frame_bytes_max
         sizes = map(len, batch.sent[1])
         parts: list[WriteBatch] = []
@@ -361,7 +394,10 @@ class WriteBatches(NodeProtocol):
         return parts
 
     def find_write(self, row_key: bytes, dot: Dot) -> IssuedWrite | None:
-        """Searches the open and the sent batches for the write that got the dot. Returns None unless its client still waits."""
+        """Returns the write that has created the version `dot` of this key, from the open or the sent batches.
+
+        Returns None if no batch has that write, or if the write's client has its answer already.
+        """
         for batch in (*self.sent.values(), *self.open.values()):
             write = batch.find_write(row_key, dot, self._dots.prefix)
             if write is not None:

@@ -47,9 +47,13 @@ from ringwise.wire.frame import Frame
 class WriteQuorum(NodeProtocol):
     """Sends write batches to the owners, counts their acknowledgements, and answers each write when W owners have it.
 
-    An *objection* is an acknowledgement which reports that the owner has a greater stamp, which would hide a SET (V5). Such a
-    SET is written again with a newer stamp. It is *contested* if an update may have read its value meanwhile, because a
-    second write would then apply it twice. A write is identified by its *position* in its batch.
+    A write's *position* is its index in its batch. A *request* is the part of a batch that goes to one peer. A *stamp* is a
+    timestamp of the hybrid clock. A *plain SET* is a SET that reads nothing, whereas an *update* is a read-modify-write under
+    the key's lease.
+
+    A SET is *hidden* if an owner has a version with a greater stamp, which wins over the SET (V5). An *objection* is an
+    acknowledgement that reports such a stamp. A hidden SET is written again with a newer stamp. It is *contested* if an
+    update may have read its value meanwhile, because a second write would then apply the SET twice.
     """
 
     def __init__(
@@ -84,8 +88,9 @@ class WriteQuorum(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether no refused write waits to be sent again under a newer topology. Tombstone collection needs that
-        (V8).
+        """Returns True unless a refused write waits to be sent again under a newer topology.
+
+        Tombstone collection waits for True, because such a write could bring back a deleted value (V8).
         """
         return not self._stale
 
@@ -150,7 +155,8 @@ class WriteQuorum(NodeProtocol):
     def _take_place(self, batch: WriteBatch, by_owner: dict[NodeId, Sequence[int]]) -> None:
         """Makes this node, as a fallback node, take the place of one owner for the batch (R2).
 
-        That owner is removed from `by_owner`, so the batch is not sent to it, and this node keeps hints for it.
+        That owner is removed from `by_owner`, so the batch is not sent to that owner. This node keeps hints for that owner
+        instead.
         """
         batch.by_fallback = frozenset(batch.tally.positions)
         owner = self._fallbacks.own_place(batch.replicas, filter(batch.replicas.has_vote, by_owner))
@@ -161,9 +167,10 @@ class WriteQuorum(NodeProtocol):
             self._hints.keep(owner, batch.row_keys, True)
 
     def _send_to_relays(self, batch: WriteBatch, by_owner: dict[NodeId, Sequence[int]]) -> None:
-        """Sends the writes for several owners in another data centre to one of them, which passes them on (R10).
+        """Sends the writes for several owners in another data centre to only one of these owners, which passes them on (R10).
 
-        Removes what it has sent from `by_owner`. The caller sends the rest directly.
+        `by_owner` has the positions that each owner still has to get. The positions that were sent are removed from it, and
+        the caller sends the rest directly.
         """
         topology = self._topology
         everything = batch.tally.positions
@@ -187,9 +194,10 @@ class WriteQuorum(NodeProtocol):
                         by_owner[owner] = left
 
     def send_directly(self, request: WriteRequest) -> None:
-        """Sends writes straight to their owner, after they have not reached it through a relay.
+        """Sends a request straight to its owner, after another owner in that data centre has failed to pass the writes on.
 
-        An owner whose answer does not count at this level gets a hint instead, because the link may be full.
+        If the owner's answer does not count at the batch's consistency level, this node only keeps hints for the owner,
+        because the link between the data centres may be congested.
         """
         if request.peer in request.batch.sets[request.positions[0]].distant or not self._ask(request):
             self.lost(request)
@@ -199,8 +207,10 @@ class WriteQuorum(NodeProtocol):
         return self._peers.ask(request.peer, request, self._frame(request))
 
     def _frame(self, request: WriteRequest) -> Frame:
-        """Returns the encoded message with the writes of a request. If a page on disk is unreadable, it sends small records
-        whole, and for large ones only a stub, by which the peer fetches what it lacks.
+        """Returns the encoded message with the writes of a request.
+
+        If a disk page of a record is unreadable, the message has the small records whole. For each large record it then has
+        only a list of changes without their data, and the peer fetches the data that it lacks.
         """
         # hot path
         batch = request.batch
@@ -216,7 +226,11 @@ class WriteQuorum(NodeProtocol):
         return encode(write) if len(chunk) < LARGE_BYTES else messages.encode_large(write)
 
     def _chunk(self, request: WriteRequest) -> bytes:
-        """Returns the encoded rows of a request. Large collections that the peer has to fetch are only offered."""
+        """Returns the encoded keys and records of a request.
+
+        If the peer may have missed a change of a large collection, the result only lists that collection's changes. The peer
+        then fetches the data that it lacks.
+        """
         # hot path
         batch = request.batch
         positions = request.positions
@@ -234,9 +248,11 @@ class WriteQuorum(NodeProtocol):
         return encode_chunk(pick(batch.slots), pick(batch.row_keys), pick(batch.sent[0]), pick(batch.sent[1]))
 
     def _to_offer(self, batch: WriteBatch, peer: NodeId, positions: Sequence[int]) -> set[int]:
-        """Returns the indexes into `positions` of the large collections of which the peer may have missed a change (V3).
+        """Finds the writes of large collections of which the peer may have missed an earlier change, and returns their
+        indexes in `positions` (V3).
 
-        The peer is offered these collections, and fetches what it lacks, because the latest changes alone would not do.
+        The latest change alone would not bring the peer up to date. So the peer gets a list of all changes of such a
+        collection, and fetches those that it lacks.
         """
         # hot path
         hints = self._hints
@@ -251,10 +267,10 @@ class WriteQuorum(NodeProtocol):
         }
 
     def _missed(self, request: WriteRequest, positions: Sequence[int] | None = None) -> None:
-        """Makes up for writes that the request's peer has not stored, by keeping hints for their owner (R4).
+        """Keeps hints for the writes at `positions`, which the request's peer has not stored (R4).
 
-        `positions` None means the whole request. Then a fallback node is asked first, and hints are kept only for writes that
-        no fallback node gets (R2). A node that does not store the batch does neither.
+        If `positions` is None, the peer has missed the whole request. The writes then go to a fallback node if possible, and
+        only the rest get hints (R2). If this node has no copy of the batch, it neither keeps hints nor asks a fallback node.
         """
         batch = request.batch
         batch.is_healthy = False
@@ -274,7 +290,12 @@ class WriteQuorum(NodeProtocol):
             self._hints.keep(request.owner, [batch.row_keys[i] for i in positions], False)
 
     def _ask_fallback(self, batch: WriteBatch, owner: NodeId, replicas: Replicas, positions: Sequence[int]) -> bool:
-        """Sends these writes to a fallback node in the place of `owner`, if the level allows it. Returns whether it has (R2)."""
+        """Sends the writes at these positions to a fallback node in the place of `owner`, and returns whether they were sent
+        (R2).
+
+        They are not sent if the level is not sloppy, the batch has timed out, a large collection would have to be fetched, or
+        no fallback node is available.
+        """
         if not (batch.sloppy and replicas.has_vote(owner)):
             return False
         if batch.started_ms + self._timeout_ms < self._now.now_ms:
@@ -312,7 +333,8 @@ class WriteQuorum(NodeProtocol):
     def acknowledged(self, request: WriteRequest, reply: WriteReply) -> None:
         """Counts a peer's acknowledgement, and answers the writes that now have enough copies.
 
-        An owner and its fallback node count once, because only one copy is left when the hint is handed over (R2).
+        An owner and its fallback node together count as one copy, because the fallback node deletes its copy after the hinted
+        handoff (R2).
         """
         # hot path
         batch = request.batch
@@ -338,11 +360,11 @@ class WriteQuorum(NodeProtocol):
             self._count(batch, request.stands_for or request.peer, fresh)
 
     def _count_with_objections(self, request: WriteRequest, reply: WriteReply, fresh: Sequence[int]) -> None:
-        """Counts an acknowledgement, but puts aside the writes for which it reports a greater stamp (V5).
+        """Counts an acknowledgement for the writes at the positions `fresh`, but puts its objections aside (V5).
 
-        Such objections count last, once no other owner is worth waiting for. If the other owners are enough for W, the SET is
-        not written again. An update may already have read its value at those owners, and a second write would undo that
-        update.
+        Objections count last, once no other owner is worth waiting for. If the owners without an objection are enough for W,
+        a hidden SET is not written again. That is intended: an update may already have read the SET's value at those owners,
+        and a second write would undo that update.
         """
         batch = request.batch
         shadowed = {request.positions[at] for at, _ in reply.higher}
@@ -378,11 +400,10 @@ class WriteQuorum(NodeProtocol):
             self._count(batch, request.owner, [i for i in positions if i not in spared])
 
     def _note_contest(self, batch: WriteBatch, position: int, reply: WriteReply, at: int, objectors: int) -> None:
-        """Adds a hidden SET to `batch.contested` if an update may have read it, and that update's result is not stored at
-        this node yet (V5).
+        """Adds a hidden SET to `batch.contested` if an update may have read the SET's value (V5).
 
-        `position` is the SET's index in the batch, and `at` its index in the reply. `objectors` is the number of owners that
-        have reported a greater stamp.
+        `position` is the SET's index in the batch, and `at` is its index in the objection `reply`. `objectors` is the number
+        of owners that have objected to the SET.
         """
         row_key = batch.row_keys[position]
         replicas = batch.sets[position]
@@ -398,11 +419,13 @@ class WriteQuorum(NodeProtocol):
                 batch.contested += ((position, False),)
 
     def _contested(self, batch: WriteBatch) -> set[int]:
-        """Returns the positions of the hidden SETs that an update may have read at a slow owner (V5).
+        """Returns the positions of the hidden SETs that must not be written again yet, because an update may have read them
+        at an owner that has not answered (V5).
 
-        Such a SET waits for that owner, or until it is replaced on this node. With W above two, a replaced SET waits until
-        the answers show that no majority had the greater stamp first. For an owner that seems to be down, a SET waits only if
-        that owner has the key's lease, or an update has replaced the SET elsewhere.
+        Such a SET waits until that owner answers, or until a later write replaces the SET on this node. With W above two,
+        even a replaced SET waits until the answers show that no majority had the greater stamp before the SET began. If the
+        silent owner seems to be down, a SET waits in only two cases: that owner has the key's lease, or an update has
+        replaced the SET on another node.
         """
         found = set()
         objectors = {self._me, *(request.peer for request, _, _ in batch.objections)}
@@ -469,11 +492,11 @@ class WriteQuorum(NodeProtocol):
         self.fail_hopeless(batch)
 
     def _make_steps(self, batch: WriteBatch, positions: Sequence[int]) -> None:
-        """Begins the plain SETs at these positions anew by consensus, because an owner has refused them as linearizable
-        (V10).
+        """Begins the plain SETs at these positions anew as Paxos writes, because an owner has refused them (V10).
 
-        This node did not know that their keys are linearizable, or are about to become so. Writes other than plain SETs are
-        left alone. They succeed if enough other owners acknowledge them, and otherwise their outcome is unknown.
+        The owner's reason is that their keys are linearizable, or are about to become so. If the batch has other writes than
+        plain SETs, nothing happens. Those writes succeed if enough other owners acknowledge them, and otherwise their outcome
+        is unknown.
         """
         for position in positions if batch.blind else ():
             version = versions.newest(batch.records[position])
@@ -510,10 +533,11 @@ class WriteQuorum(NodeProtocol):
             sinks[i].stored(indexes[i], records[i])
 
     def _answers_later(self, batch: WriteBatch, position: int) -> bool:
-        """Delays the answer to a SET until the transaction that it has met on its key has ended (R21).
+        """Delays the answer to a SET until a transaction that is changing the same key has ended. Returns True if it delays
+        the answer (R21).
 
-        The SET counts as later than the transaction, so its client has to find all of the transaction afterwards. Returns
-        False, and delays nothing, if the bucket no longer exists.
+        The SET is ordered after the transaction, so the SET's client must be able to read all changes of the transaction once
+        it has the answer. Nothing is delayed if the bucket no longer exists.
         """
         row_key = batch.row_keys[position]
         sink = batch.sinks[position]
@@ -529,8 +553,9 @@ class WriteQuorum(NodeProtocol):
     # -- writes that do not reach their level
 
     def lost(self, request: WriteRequest) -> None:
-        """Stops waiting for a peer that will not answer. Its writes go to a fallback node or get hints, and hopeless ones
-        fail.
+        """Stops waiting for a request whose peer will not answer.
+
+        The unanswered writes go to a fallback node, or get hints. Writes that can no longer reach W owners fail.
         """
         if request in request.batch.pending:
             del request.batch.pending[request]
@@ -538,7 +563,10 @@ class WriteQuorum(NodeProtocol):
         self.fail_hopeless(request.batch)
 
     def fail_hopeless(self, batch: WriteBatch) -> None:
-        """Fails the writes that too few owners can still acknowledge. They may be stored somewhere, so the outcome is unknown."""
+        """Fails the writes of a batch that can no longer get W acknowledgements.
+
+        Some nodes may have stored these writes, so their clients are told that the outcome is unknown.
+        """
         waiting_sets = self._contested(batch) if batch.objections and not batch.is_healthy else ()
         self._count_objections(batch, waiting_sets)
         tally = batch.tally
@@ -568,7 +596,9 @@ class WriteQuorum(NodeProtocol):
             batch.sinks[position].failed(batch.indexes[position], error)
 
     def give_up(self, detail: str, ended: frozenset[bytes] | None = None) -> None:
-        """Fails all sent writes with UnknownOutcome. With `ended`, it fails only those whose bucket prefix is in that set
+        """Fails all writes that are sent but unanswered, with an UnknownOutcome that has the text `detail`.
+
+        If `ended` is given, it has the key prefixes of flushed or dropped buckets, and only the writes to those buckets fail
         (T5).
         """
         for batch in [batch for batch in self._sent.values() if ended is None or batch.prefix in ended]:
@@ -597,7 +627,10 @@ class WriteQuorum(NodeProtocol):
         return due_ms
 
     def _check_objections(self, batch: WriteBatch) -> float:
-        """Counts a batch's objections once the other owners are slow, except for contested SETs. Returns when that is due."""
+        """Counts a batch's objections once the other owners are overdue, and returns the time from which they are overdue.
+
+        Objections to contested SETs go on waiting.
+        """
         slow_ms = batch.started_ms + self._hedge_ms(())
         if not (batch.objections and batch.id in self._sent):
             del self._objected[batch.id]
@@ -615,10 +648,10 @@ class WriteQuorum(NodeProtocol):
     # -- a change of owners
 
     def move(self) -> None:
-        """Passes the unfinished writes of slots that have changed owners to new batches for the present owners (T4, T5).
+        """Moves the unfinished writes of slots that have changed owners into new batches for the present owners (T4, T5).
 
-        The writes keep their dots, and travel in frames of the new epoch. Owners that have refused writes as stale get hints
-        for those that are not sent again.
+        The writes keep their version ids, and are sent under the new topology. An owner may have refused a write because this
+        node's topology was outdated. If such a write is not sent again, this node keeps a hint for that owner.
         """
         changed = self._topology.changed
         stale = list(self._stale)

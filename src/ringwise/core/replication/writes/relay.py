@@ -57,7 +57,11 @@ class _Crossing(Request):
 
 
 class RelaySender(NodeProtocol):
-    """Sends the coordinator's writes to relays in other data centres, and sends them directly if a relay fails."""
+    """Sends the coordinator's writes to relays in other data centres, and sends them directly if a relay fails.
+
+    A *relay* is an owner that passes writes on to the other owners in its data centre. A *crossing* is one message to a
+    relay, whose answers are awaited.
+    """
 
     def __init__(self, shared: SharedState, coordinator: Coordinator) -> None:
         super().__init__(shared)
@@ -68,10 +72,10 @@ class RelaySender(NodeProtocol):
         self._deadlines = self._timers.watch(self._crossings, PATIENCE * self._config.request_timeout_ms, self._check)
 
     def send(self, requests: list[WriteRequest], chunk: bytes) -> bool:
-        """Sends `chunk` once, to one of the requests' owners, which relays it to the others. Returns False if it cannot be
-        sent.
+        """Sends the encoded writes in `chunk` to one relay, and returns False if that is not possible.
 
-        All requests have the same writes, and their owners are up and in one other data centre.
+        `requests` has one request for each owner that is to get the writes, and one of these owners becomes the relay. All of
+        them must be up, and in the same remote data centre.
         """
         # A coordinator keeps its relay, so that its writes keep their order. Different coordinators take different ones.
         relay = requests[self._topology.rank % len(requests)]
@@ -162,7 +166,10 @@ class Relay(NodeProtocol):
         self._linked[peer] = self._clock.last
 
     def receive(self, link: Link, message: RelayWrite) -> None:
-        """Stores the records, and passes them on with the epoch and the stamp of their coordinator."""
+        """Stores the records of the message, and passes them on to the owners that the message names.
+
+        The copies keep the topology epoch and the timestamp that the coordinator has put into the message.
+        """
         self._replica.write(link, message)
         peers = self._peers
         request = _PassedOn(peers, link, message, {}, peers.next_id(), self._now.now_ms)
@@ -172,10 +179,11 @@ class Relay(NodeProtocol):
                 request.lost(owner)
 
     def _may_pass_on(self, link: Link, message: RelayWrite, owner: NodeId) -> bool:
-        """Returns whether a relayed write may go to `owner`, which has to be up. The coordinator must still be a member.
+        """Returns whether this node may pass a write on to `owner`.
 
-        An owner that has restarted can no longer recognise an old write, which could revive a deleted value. So an owner gets
-        no write that was stamped before its link to this node came up (V8).
+        The owner has to be up, and the write's coordinator must still be a member of the cluster. The message's timestamp
+        must also not be older than this node's link to the owner (V8). A new link may mean that the owner has restarted. The
+        owner has then forgotten which timestamps to refuse as too old, and an old write could revive a deleted value.
         """
         is_member = link.peer not in self._topology.former
         # V7: the clock may have been set back.

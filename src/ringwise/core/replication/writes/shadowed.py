@@ -38,7 +38,12 @@ from ringwise.core.sink import Then
 
 
 class ShadowedWrites(NodeProtocol):
-    """Writes a SET again, with a new stamp, if an owner has an earlier write with a greater stamp that would hide it."""
+    """Writes a SET again, with a new stamp, if an owner has an earlier write whose greater stamp would hide the SET.
+
+    A *stamp* is a timestamp of the hybrid clock, and the version with the greatest stamp wins. "The greater stamp" is the one
+    that the owner has reported. To write *above* it means to write with a still greater stamp. A write's *position* is its
+    index in its batch. A *dot* is the id of a version. An *update* is a read-modify-write.
+    """
 
     def __init__(self, shared: SharedState, batches: WriteBatches, linearizable: ByConsensus) -> None:
         super().__init__(shared)
@@ -54,8 +59,8 @@ class ShadowedWrites(NodeProtocol):
     def complete(self, batch: WriteBatch, reached: Sequence[int]) -> Sequence[int]:
         """Returns the positions in `reached` whose clients can be answered now.
 
-        `reached` has the writes with enough acknowledgements. The SETs among them that a greater stamp hides are left out,
-        and are written again.
+        `reached` has the positions of the writes with enough acknowledgements. Each SET among them that a greater stamp hides
+        is left out of the result, and is written again.
         """
         shadowed = [i for i in reached if i in batch.greater_stamps]
         if batch.below_majority or not batch.blind:
@@ -92,11 +97,11 @@ class ShadowedWrites(NodeProtocol):
         return not (issued is not None and issued.blind and replacement.stamp > batch.greater_stamps[position])
 
     def _wait_for_updates(self, batch: WriteBatch, position: int, may_be_earlier: bool) -> None:
-        """Waits for the updates of the key that are under way, and then writes the hidden SET again.
+        """Waits for the running updates of the key, and then writes the hidden SET at this position again.
 
-        `may_be_earlier` says that a majority may have had the greater stamp before the SET began. Then the SET fails as
-        unknown if an update has replaced both the SET and the write with the greater stamp, because the update may have read
-        either. The SET also fails if the wait outlasts the request timeout.
+        The SET fails with an unknown outcome if the wait outlasts the request timeout. `may_be_earlier` says that a majority
+        may have had the greater stamp before the SET began. In that case the SET also fails if an update has replaced both
+        the SET and the write that hid it. Nobody can tell then which of the two values the update has read.
         """
         row_key = batch.row_keys[position]
         greater_stamp = batch.greater_stamps[position]
@@ -127,11 +132,12 @@ class ShadowedWrites(NodeProtocol):
             self._fail(batch, position, fault.failure)
 
     def _write_above(self, batch: WriteBatch, position: int) -> None:
-        """Writes a hidden SET again above the greater stamp, after loading the key's record if necessary.
+        """Writes the hidden SET at this position again above the greater stamp. The key's record is loaded first if
+        necessary.
 
-        If a later write has replaced the SET, that later write is repeated above the greater stamp instead. If the stamp
-        cannot hide the later write, this node's record is just sent again. The SET fails as unknown if a second write is not
-        safe, as when its client has given up or the key has become linearizable.
+        A later write may have replaced the SET on this node. If the greater stamp can hide that later write, the later write
+        is repeated instead of the SET. Otherwise this node's record is just sent again. The SET fails with an unknown outcome
+        if a second write is not safe, as when its client has given up or the key has become linearizable.
         """
         slot = batch.slots[position]
         row_key = batch.row_keys[position]
@@ -195,20 +201,21 @@ class ShadowedWrites(NodeProtocol):
         self._fail(batch, position, error)
 
     def _find_write(self, replaced: WriteBatch, row_key: bytes, dot: Dot) -> IssuedWrite | None:
-        """Returns the write that got the dot, if it is under way or still remembered, and otherwise None.
+        """Returns the write that has created the version `dot` of the key, or None if that write is neither running nor
+        remembered.
 
-        If `replaced` is a batch at a local level, writes that have ended at a local majority are left out.
+        `replaced` is the batch of the hidden SET. If that batch waits only for this data centre, the result is also None for
+        a write that has succeeded at a majority of this data centre alone.
         """
         write_id = row_key, dot
         write = self._batches.find_write(row_key, dot) or self._ended.get(write_id) or self._ended_before.get(write_id)
         return None if write and write.has_ended_locally and replaced.replicas.distant else write
 
     def remember_local(self, batch: WriteBatch, positions: Sequence[int]) -> None:
-        """Remembers that the writes at these positions have succeeded at a majority of this data centre alone, so that they
-        are never written again with a newer stamp.
+        """Remembers that the writes at these positions have succeeded at a majority of this data centre alone.
 
-        It does so only while a SET that waits for other data centres is under way, because one of these writes may have
-        replaced that SET.
+        Such writes must never be repeated with a newer stamp. They are remembered only while a SET that waits for other data
+        centres is under way. One of them may have replaced that SET, and would otherwise be repeated in the SET's place.
         """
         if self._loading or any(sent.blind and not sent.replicas.distant for sent in self._batches.sent.values()):
             for position in () if batch.below_majority else positions:
@@ -220,8 +227,8 @@ class ShadowedWrites(NodeProtocol):
         """Remembers the finished writes at these positions for a while, because a greater stamp at another owner may still
         hide them.
 
-        It does so only while a SET is under way that may have to be written again. If one of these writes has replaced that
-        SET, the write is repeated in its place.
+        They are remembered only while a SET that may have to be written again is under way. If one of these writes has
+        replaced that SET, that write is repeated instead of the SET.
         """
         if self._loading or any(sent.blind and not sent.below_majority for sent in self._batches.sent.values()):
             for position in positions:
@@ -236,7 +243,7 @@ class ShadowedWrites(NodeProtocol):
         batch.sinks[position].failed(batch.indexes[position], unknown)
 
     def _forget_old(self) -> float:
-        """Forgets the writes that ended two to four request timeouts ago. Returns the time at which it has to run next."""
+        """Forgets the remembered writes that finished two to four request timeouts ago. Returns when to call it again."""
         if self._now.now_ms >= self._next_generation_ms:
             self._ended_before = self._ended
             self._ended = {}
@@ -247,12 +254,13 @@ class ShadowedWrites(NodeProtocol):
 def find_replacement(
     record: bytes, replaced: Sibling, find_write: Callable[[Dot], IssuedWrite | None]
 ) -> Sibling | None:
-    """Returns the live version in `record` that has taken the place of the version `replaced`. Returns None if there is none,
-    or if no greater stamp at another owner can hide it.
+    """Returns the version in `record` that has overwritten the version `replaced`, if that newer version may have to be
+    written again. Otherwise it returns None.
 
-    `find_write` returns the write with a given dot, but only if a greater stamp can hide that write. The latest SET is
-    preferred, because a SET replaces all versions. Otherwise the result is the latest other write that has removed
-    `replaced`.
+    A version may have to be written again while another owner may have an earlier write with a greater timestamp, which would
+    win. `find_write` takes a version's id, and returns the version's write only in that case. The latest such SET is
+    preferred, because a SET replaces all versions. If there is no such SET, the result is the version of the latest other
+    write that has removed `replaced`.
     """
     sets: list[Sibling] = []
     others: list[Sibling] = []

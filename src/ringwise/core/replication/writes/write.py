@@ -66,7 +66,12 @@ class Put(Protocol):
 
 
 class WriteCoordinator(NodeProtocol):
-    """Turns the writes of clients into new versions, and adds them and the records of repairs to batches for the owners."""
+    """Turns the writes of clients into new versions, and adds them to batches for the owners. It also sends repairs in
+    batches.
+
+    A batch is *open*, and takes writes, until the present iteration of the event loop ends. A *sink* is the object that
+    receives the outcome of a write, under the number `index`. A *stamp* is a timestamp of the hybrid clock.
+    """
 
     def __init__(
         self,
@@ -117,12 +122,15 @@ class WriteCoordinator(NodeProtocol):
         stamp: int = 0,
         has_waited: bool = False,
     ) -> None:
-        """Begins a plain SET, which replaces all versions that this node has of the key (V5). The sink gets the outcome.
+        """Begins a SET that reads nothing, and replaces all versions that this node has of the key (V5). The sink gets the
+        outcome.
 
-        The SET is forwarded if this node stores no copy, and goes by consensus if its key or level is linearizable. Without a
-        `bucket`, it uses the default bucket. `stamp` comes from the node that has forwarded the SET, and this node's clock
-        has passed it. A write that `has_waited` for anything does not wait for a lock, because later operations on its key
-        could pass it there (B1).
+        The SET is forwarded if this node stores no copy of the key. It goes through Paxos if its key or level is
+        linearizable. `bucket` None means the default bucket. `stamp` is set if another node has forwarded the SET; this
+        node's clock must have passed that stamp.
+
+        A SET may first wait for a transaction's lock on its key. It does not if it `has_waited` for anything before, because
+        later operations on the key could overtake it during a second wait (B1).
         """
         # hot path
         bucket = bucket or self._home
@@ -190,9 +198,9 @@ class WriteCoordinator(NodeProtocol):
     ) -> None:
         """Begins a write that may have a causal context or a content type, or be a deletion. The sink gets the outcome.
 
-        Like `put`, it may forward the write or hand it to consensus. `stamp` comes from the node that has forwarded the
-        write. The write fails if a client's context has a stamp too far in the future, unless the key's record already has a
-        stamp as great (V7).
+        The write is forwarded if this node stores no copy of the key. It goes through Paxos if its key or level is
+        linearizable. `stamp` is set if another node has forwarded the write. The write fails if the client's context has a
+        stamp too far in the future, unless the key's record already has a stamp as great (V7).
         """
         if level.linearizable:
             self._linearizable.write(key, write, level, sink, index, bucket)
@@ -254,8 +262,10 @@ class WriteCoordinator(NodeProtocol):
     def confirm(
         self, key: bytes, record: bytes, level: Level, sink: Sink, index: int, bucket: Bucket, names: Names = None
     ) -> None:
-        """Brings a record that was read to as many owners as a write needs, because fewer may have it (R1). Fallback nodes
-        count only if too few owners are up."""
+        """Writes a record that a read has found back to W owners, because fewer owners may have it so far (R1).
+
+        Fallback nodes count towards W only if the level is sloppy and too few owners are up.
+        """
         slot = bucket.slot_of(key)
         replicas = self._topology.in_scope(self._owner_set[slot], level.write_scope)
         need = replicas.needed(level.w)
@@ -281,10 +291,11 @@ class WriteCoordinator(NodeProtocol):
         sloppy: bool = False,
         synced: bool = False,
     ) -> None:
-        """Sends a merged record to the owners without a new dot, and tells the sink when `need` of them have it (R3).
+        """Sends an existing record to the key's owners, and tells the sink when `need` of them have it (R3). No new version
+        is made.
 
-        If this node is an owner, it first merges the record with its own. `names` limits the repair to these members of a
-        large collection.
+        If this node is an owner, it first merges the record with its own copy. For a large collection, `names` limits the
+        repair to the members with these names.
         """
         if row_key[:BUCKET_BYTES] not in self._live:
             sink.failed(index, Flushed())
@@ -340,9 +351,11 @@ class WriteCoordinator(NodeProtocol):
     ) -> WriteBatch | None:
         """Returns the open batch for a write, and opens one if necessary.
 
-        Returns None if the write was refused, which the sink has been told, or if it waits and `again` will begin it once
-        more. `is_chosen` says that Paxos has chosen the write, so it is too late to refuse it (R12): it may fill the memtable
-        as far as the write of a peer may.
+        Returns None in two cases. If the write is refused, the sink gets the error. If the write has to wait, `again` is
+        called later to begin it anew.
+
+        `is_chosen` says that Paxos has already decided the write (R12). Such a write is refused for overload only when the
+        memtable is completely full, whereas other writes of clients are refused earlier.
         """
         if row_key in self._open_reads:
             self.seal()
@@ -352,7 +365,11 @@ class WriteCoordinator(NodeProtocol):
     def _local_record(
         self, slot: int, row_key: bytes, again: Callable[[], None], sink: Sink, index: int
     ) -> bytes | None:
-        """Returns this node's record of the key. Returns None if it is only on disk; then it is loaded, and `again` is called."""
+        """Returns this node's record of the key, or None if the record is only on disk.
+
+        In that case it starts to load the record, and calls `again` afterwards. If the load fails, or the bucket is flushed
+        meanwhile, the sink gets an error instead.
+        """
         record = self._store.find(slot, row_key)
         if record is None:
 
@@ -376,9 +393,10 @@ class WriteCoordinator(NodeProtocol):
         bucket: Bucket,
         is_chosen: bool = False,
     ) -> WriteBatch | None:
-        """Opens a batch for a write, and returns it. A batch that is not `local` only says that its writes are forwarded.
+        """Opens a batch for a write, and returns it.
 
-        Returns None if the write was refused, which the sink has been told, or if it waits until the cluster has formed.
+        If the batch's `local` is false, the caller has to forward the write instead of adding it. Returns None in two cases.
+        If the write is refused, the sink gets the error. If the cluster has not formed yet, `again` is called once it has.
         """
         if self._forming.holds_writes:
             self._forming.wait(again, sink, index)
@@ -438,7 +456,7 @@ class WriteCoordinator(NodeProtocol):
         self._forwarding.send(forwarded, slot, sink, index)
 
     def _write_merged(self) -> None:
-        """Begins the repairs that the reads of this turn have asked for (R3)."""
+        """Begins the read repairs that reads have asked for in this iteration of the event loop (R3)."""
         repair = self._reads.quorum.repair
         merged = repair.merged
         repair.merged = []
@@ -474,9 +492,10 @@ class WriteCoordinator(NodeProtocol):
             self._send_open()
 
     def _give_up(self, refusal: Failure, detail: str, ended: frozenset[bytes] | None = None) -> None:
-        """Fails all unfinished writes, or with `ended` those whose bucket prefix is in that set.
+        """Fails all unfinished writes. If `ended` is given, only the writes to the buckets with these key prefixes fail.
 
-        Writes that no other node has get `refusal`. The outcome of all others is unknown.
+        A write that was never sent fails with the error `refusal`. Every other write fails with an unknown outcome, because
+        another node may have stored it.
         """
         for code, batch in [item for item in self.open.items() if ended is None or item[1].prefix in ended]:
             del self.open[code]
