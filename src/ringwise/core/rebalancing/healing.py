@@ -39,8 +39,10 @@ class Remedy(NamedTuple):
 
 
 def set_delay(document: Document, delay_s: int) -> Document | None:
-    """Returns the next topology document, in which healing is on with this delay, or off if the delay is 0. Returns None if
-    nothing would change. Raises ChangeRefused for a delay that is out of range.
+    """Returns the next topology document, with a new delay for healing. *Healing* removes or replaces members without an
+    operator, once they have been down for `delay_s` seconds. A delay of 0 turns healing off.
+
+    Returns None if `document` already has this delay. Raises ChangeRefused for a delay that is out of range.
     """
     if document.heal_after_s == delay_s:
         return None
@@ -50,8 +52,10 @@ def set_delay(document: Document, delay_s: int) -> Document | None:
 
 
 def claimed_by(document: Document, applicant: Member) -> Member | None:
-    """Returns the member whose place an empty node asks for, or None. That is the member of the same data centre with the
-    applicant's name, or with its address if the applicant has no name.
+    """Returns the member that `applicant`, a new node without data, asks to replace, or None if there is no such member.
+
+    The member must be in the applicant's data centre, and have the applicant's name. If the applicant has no name, their
+    addresses must be equal instead.
     """
     for member in document.members:
         is_meant = member.name == applicant.name if applicant.name else member.address == applicant.address
@@ -61,17 +65,20 @@ def claimed_by(document: Document, applicant: Member) -> Member | None:
 
 
 def may_return(document: Document, former: Former, address: tuple[str, int]) -> bool:
-    """Returns whether a former member that turns up at this address may begin again on an empty directory.
+    """Returns whether a former member that turns up at this address may join the cluster again, with an empty data directory.
 
-    That needs healing to be on, and one of two things. Either healing, and not an operator, has removed the member. Or the
-    member was replaced by a node with the same name and this address, which means that the old disk was put back.
+    That requires *healing*, the automatic removal or replacement of dead members, to be on. A member may then return if
+    healing, and not an operator, has removed it. It may also return if a node with the same name has replaced it at this very
+    address, because then somebody has put the machine's old disk back.
     """
     is_put_back = any((each.name, each.address) == (former.name, address) for each in document.members)
     return bool(document.heal_after_s) and (former.how == GIVEN_UP or (former.how == REPLACED and is_put_back))
 
 
 def is_upgrading(topology: Topology) -> bool:
-    """Returns whether a member knows a newer format than the cluster uses. Healing does nothing meanwhile."""
+    """Returns whether an upgrade is under way: some member supports a newer data format than the cluster uses. The cluster
+    does not remove or replace dead members automatically during an upgrade.
+    """
     return any(topology.formats.get(node, 0) > topology.format for node in topology.members)
 
 
@@ -79,8 +86,9 @@ def can_refill(document: Document, absent: Collection[NodeId]) -> bool:
     """Returns whether the `absent` members could start empty and copy their data anew, without the loss of an acknowledged
     write.
 
-    That needs healing to be on. Also, the absent members and all others without their data must be on one machine, too few to
-    acknowledge a write by themselves, and few enough to be replaced without `ringwise recover`.
+    The automatic replacement of dead members (healing) must be on. Three more conditions apply to the absent members together
+    with all other members that lack their data. These members must all be on one machine. They must be too few to acknowledge
+    a write by themselves. They must also be few enough to be replaced without `ringwise recover`.
     """
     without_data = _without_data(document, absent)
     if not document.heal_after_s or len(set(map(machine_of, without_data))) != 1:
@@ -89,11 +97,12 @@ def can_refill(document: Document, absent: Collection[NodeId]) -> bool:
 
 
 def next_step(document: Document, absent: Collection[NodeId], reports: Mapping[NodeId, Absence]) -> Remedy:
-    """Returns what healing should do about the `absent` members, and how long it still has to wait: replace those whose place
-    an empty node asks for, or else remove them all.
+    """Returns what the cluster should do automatically about the `absent` members, and how long it still has to wait before
+    it acts.
 
-    Raises ChangeRefused, with the reason, if neither is safe. `reports` has the recent reports of the live members about who
-    is down.
+    If new, empty nodes have asked to replace some absent members, the remedy is to replace those members. Otherwise the
+    remedy is to remove all absent members. Raises ChangeRefused, with the reason, if the remedy is not safe. `reports` has
+    the recent reports of the live members about who is down.
     """
     down = [member for member in document.members if member.id in absent]
     without_data = _without_data(document, absent)
@@ -119,14 +128,18 @@ def next_step(document: Document, absent: Collection[NodeId], reports: Mapping[N
 
 
 def _without_data(document: Document, absent: Collection[NodeId]) -> list[Member]:
-    """Returns the members that are down, are being filled, or were removed and still have slots."""
+    """Returns the members that cannot provide their data. These are the `absent` members, the members that are still copying
+    their data from others, and removed members that the document still lists as owners of slots.
+    """
     lacking = document.former_ids.union(absent, document.bootstrapping)
     return [member for member in document.members if member.id in lacking]
 
 
 def _check_one_machine(down: Sequence[Member], without_data: Sequence[Member]) -> None:
-    """Raises ChangeRefused unless the members that are down, and all others without their data, are on a single machine. Two
-    machines could be a side of a partition that still acknowledges writes.
+    """Raises ChangeRefused unless all members in `down` and in `without_data` are on one and the same machine.
+
+    The cluster may give up only one machine automatically. Two silent machines could be alive behind a network partition, and
+    could still acknowledge writes together.
     """
     if (count := len(set(map(machine_of, down)))) > 1:
         raise ChangeRefused(f"they are on {count} machines, which may only be cut off, and may still take writes")
@@ -152,8 +165,10 @@ def _is_quorum(document: Document, without_data: Sequence[Member]) -> bool:
 def _agreeing_reports(
     document: Document, absent: Collection[NodeId], reports: Mapping[NodeId, Absence]
 ) -> dict[NodeId, Absence]:
-    """Returns the report of each member that is neither absent nor removed. Raises ChangeRefused unless each of them has
-    reported the same absent members, under this document's epoch.
+    """Returns the report of each member that is neither absent nor removed. A report names the members that its sender finds
+    down.
+
+    Raises ChangeRefused unless each of these senders has named exactly the `absent` members, under the epoch of `document`.
     """
     others = [member for member in document.members if member.id not in document.former_ids.union(absent)]
     agreeing = {
@@ -167,8 +182,10 @@ def _agreeing_reports(
 
 
 def _check_heirs(document: Document, down: Sequence[Member], reports: Mapping[NodeId, Absence]) -> None:
-    """Raises ChangeRefused unless the remaining members can take over the copies of those that are down. They need enough
-    machines and racks to keep the copies apart, and room on their disks above the reserve.
+    """Raises ChangeRefused unless the remaining members can take over the data of the members in `down`.
+
+    Enough machines and racks must remain to keep the copies of each key apart. The members that would get the data must also
+    have room for it, according to the disk usage in their `reports`.
     """
     lost = machine_of(down[0])
     copies = max(1, *(copies_in(rules.n, lost.dc) for rules in document.buckets))

@@ -73,7 +73,11 @@ class _Part(NamedTuple):
 
 
 class Rebalancing(NodeProtocol):
-    """Proposes the next steps of the slot moves in which this node takes part. Each step is a change of the topology document."""
+    """Proposes the next steps of the slot moves in which this node takes part.
+
+    A *step* is a change of the topology document, such as "this node starts to copy its new slots". The members decide each
+    proposed document by Paxos. A *new owner* is a node to which a slot moves.
+    """
 
     def __init__(
         self,
@@ -83,8 +87,10 @@ class Rebalancing(NodeProtocol):
         given_up: GivenUpSlots,
         when_quiescent: Callable[[Callable[[], None]], None],
     ) -> None:
-        """Starts the timer that looks for the next step. `when_quiescent` calls back when this node has nothing left that
-        others may lack (core/tombstones/quiescence.py).
+        """Starts the timer that looks for the next step.
+
+        `when_quiescent(callback)` calls `callback` once this node has no more data or hints that other nodes may lack
+        (core/tombstones/quiescence.py). A node that leaves the cluster waits for that moment.
         """
         super().__init__(shared)
         self._paxos = paxos
@@ -155,8 +161,11 @@ class Rebalancing(NodeProtocol):
         return None
 
     def _tell(self, document: Document, step: Step) -> None:
-        """Tells the other new owners this node's next step, once, if it is one of the `JOINT_STEPS`. Whoever proposes first
-        can then include it. A node that misses the message leaves the step to a later document.
+        """Announces this node's next step to the other new owners, so that whichever node proposes first can include the step
+        in its document.
+
+        Only the steps in `JOINT_STEPS` are announced, because only they can share a document. Each is announced once. If the
+        proposer has missed the message, the step goes into a later document.
         """
         move = NextMove(document.epoch, step.__name__)
         is_new = self._next_moves.get(self._peers.me) != move
@@ -182,28 +191,32 @@ class Rebalancing(NodeProtocol):
         return self._part
 
     def _is_disputed(self, late_write: bytes) -> bool:
-        """Returns whether this node, as a new owner, has to hand a late write over before it may finish copying that write's
-        slot (R7).
+        """Returns whether a late write keeps this node, as a new owner, from finishing the copy of that write's slot (R7).
 
-        A late write is an ordinary write of a key that has become linearizable; `late_write` is the key of its row. It is in
-        the way if this node's record of the key is not in memory, or is tentative: accepted without a Paxos prepare, and
-        valid only if nearly all owners have it. That record may come from one donor and the write from another, so the copy
-        would count as a vote that the earlier owner may never have given. The other owners decide instead, if enough of them
-        are left.
+        A *late write* is an ordinary write that has reached a key after the key became linearizable. A node stores such a
+        write in a separate row until it has handed the write over for a decision by consensus. `late_write` is the key of
+        that row.
+
+        The write blocks the copy if this node's record of the key is tentative, or is not in memory and so may be tentative.
+        A *tentative* record was accepted without a Paxos prepare, and is valid only if nearly all owners have it. Returns
+        False if too few owners are left to decide about the write without this node.
         """
         row_key = written_row(late_write)
         slot = slot_of_row(row_key)
         replicas = self._topology.sets[self._topology.owner_set[slot]]
         if replicas.filling != self._peers.me or not replicas.is_majority(replicas.writers):
             return False
+        # The record may come from one donor and the write from another. The copy would then count as a vote for the record
+        # that the earlier owner may never have given. So the other owners decide instead.
         record = self._store.find(slot, row_key)
         return record is None or conversion.is_tentative(record)
 
     def _stays(self, document: Document) -> bool:
-        """Returns whether this node should ask to keep its place: it is declared lost, but has reached a majority of the
-        voters for `BACK_MS`.
+        """Returns whether this node should ask to remain a member, although the topology marks it as lost and due for
+        replacement.
 
-        Each call also notes when that contact has begun, or that it has ended.
+        The node should ask once it has been in contact with a majority of the Paxos voters for `BACK_MS` without a break. To
+        measure that time, each call notes whether the contact exists.
         """
         if self._peers.me not in document.lost or sum(map(self._peers.is_up, document.voters)) < document.majority():
             self._back_ms = None
@@ -220,8 +233,10 @@ class Rebalancing(NodeProtocol):
             self._conditions.clear("removal_waits")
 
     def _can_plan(self, document: Document) -> bool:
-        """Returns whether slot moves may be planned now, which they may not while a member that is declared lost is down. An
-        empty node may come in its place, and would not copy slots that move meanwhile.
+        """Returns whether slot moves may be planned now. Planning has to wait while a member is down that the topology marks
+        as lost.
+
+        An empty node may replace that member, and the replacement would not copy the slots that have moved in the meantime.
         """
         return all(map(self._peers.is_up, document.lost))
 
@@ -263,12 +278,15 @@ class Rebalancing(NodeProtocol):
         self._timer.wake()
 
     def _is_known(self, replicas: Replicas, *, by_majority: bool = False) -> bool:
-        """Returns whether enough owners of these slots know of the last change of owners. If not, it asks the others for
-        their epochs.
+        """Returns whether enough owners in `replicas` have the topology document with the last change of owners. If too few
+        are known to have it, this method asks the remaining owners for their epochs.
 
-        It counts the owners from before the present move. By default, so many must know that the rest are no majority. With
-        `by_majority`, a majority must know, which is enough even against the majorities of a list with one owner less. The
-        condition has to hold for all these owners together, and for those in this node's data centre (T7).
+        The owners that count are those from before the present move. By default, the owners without the document must be
+        fewer than a majority. With `by_majority`, a majority must have the document. Such a majority overlaps every majority
+        even after one owner has left.
+
+        The condition must hold for all owners together, and also for the owners in this node's data centre (T7). It counts as
+        met if all owners without the document have left the cluster.
         """
         local = self._topology.part(replicas, self._topology.datacenter)
         return self._is_known_to(replicas, by_majority) and self._is_known_to(local, by_majority)
@@ -289,9 +307,12 @@ class Rebalancing(NodeProtocol):
 
 
 def _after_steps(document: Document, steps: Mapping[NodeId, Step]) -> Document | None:
-    """Returns the one topology document that results from the steps of all these nodes, or None if they change nothing.
+    """Applies the changes in `steps` to the topology `document`, and returns the one document that results. Returns None if
+    nothing changes.
 
-    Each step rebuilds a whole table, and after a removal nearly all members have a step. So equal steps are applied together.
+    `steps` maps each node to a function that advances the node's slot moves. Each function is called only once, for all nodes
+    that have it. That saves time, because every call rebuilds the whole table of owners, and nearly all members have slot
+    moves after a member was removed.
     """
     following = None
     for step in dict.fromkeys(steps.values()):

@@ -39,11 +39,11 @@ ASKED_SLOTS = 2048  # These take the owner about a millisecond.
 
 
 class SlotProofs(NodeProtocol):
-    """Proves by Merkle roots that an owner has all the records that a node has of a slot which it has left. The node that has
-    left may then drop the slot.
+    """Proves to a former owner of a slot that a present owner has all of the former owner's records, so that the former owner
+    may drop the slot. Equal Merkle roots are the proof.
 
-    The class has both sides. As an owner, a node notes its root of a slot at the moment when another node leaves that slot,
-    the *handover root*, and tells its roots. The node that has left asks for them.
+    The class implements both sides. When a node stops storing a slot, each remaining owner notes its own Merkle root of that
+    slot, the *handover root*. The former owner later asks the owners for their present roots and their handover roots.
     """
 
     def __init__(self, shared: SharedState) -> None:
@@ -56,8 +56,10 @@ class SlotProofs(NodeProtocol):
     # -- an owner
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """Notes this node's Merkle roots of the slots that other nodes have just left. It also forgets the noted roots of
-        slots that this node no longer stores, and those for nodes that are no longer members.
+        """Notes the handover roots of the slots that other nodes have just stopped storing.
+
+        It also forgets the handover roots of slots that this node no longer stores, and the handover roots that it kept for
+        nodes that are no longer members.
         """
         if not change.moved:
             return
@@ -104,10 +106,12 @@ class SlotProofs(NodeProtocol):
     # -- the node that has left
 
     def prove(self, job: Job, roots: dict[int, int], proved: dict[int, int]) -> None:
-        """Asks the live owners about the slots in `roots`, and copies into `proved` each entry whose Merkle root an owner has
-        now, or had at the handover. No root in `roots` may be 0.
+        """Asks the live owners for their Merkle roots of the slots in `roots`, and adds each proved slot with its root to
+        `proved`.
 
-        Raises RemoteFailed if an owner refuses or does not answer; the proofs so far stay in `proved`.
+        `roots` maps slots to this node's own roots, none of which may be 0. A slot is proved if this node's root equals an
+        owner's present root or handover root. Raises RemoteFailed if an owner refuses or does not answer. The slots proved
+        until then stay in `proved`.
         """
         topology = self._topology
         by_owner: dict[NodeId, list[int]] = {}

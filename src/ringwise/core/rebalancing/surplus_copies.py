@@ -66,8 +66,11 @@ class _Proofs:
 
 
 class SurplusCopies(CopySearch):
-    """Deletes this node's copies of slots that it no longer stores, once an owner has them. It looks for such copies after
-    each change of the owners.
+    """Deletes *surplus copies*: the records that this node still has of slots that now belong to other nodes.
+
+    It searches for such records after each change of the owners, and deletes them only once an owner has them. It *drops* a
+    slot as a whole if an owner *proves*, by an equal Merkle root, that it has all records of the slot. It compares the other
+    slots key by key.
     """
 
     def __init__(
@@ -123,10 +126,12 @@ class SurplusCopies(CopySearch):
     # -- whole slots
 
     def _drop_slots(self, wanted: bytes) -> None:
-        """Drops whole slots among `wanted`, as far as an owner proves by its Merkle root that it has all their records.
+        """Drops those wanted slots for which an owner gives a proof. `wanted` has a byte for each slot, which is 1 if the
+        slot is wanted.
 
-        It retries the slots that cannot be dropped yet. It gives up when no slot was dropped for `POSTPONE_MS`, or when none
-        can be while hints wait for a member that is down. The remaining slots are then searched key by key.
+        The method retries the slots that cannot be dropped yet. It gives up when it has dropped no slot for `POSTPONE_MS`. It
+        also gives up if a try drops nothing while this node has hints for a member that is down. The caller then compares the
+        remaining slots key by key.
         """
         self._wait_for_turn()
         self._wait_for_writes()
@@ -145,8 +150,10 @@ class SurplusCopies(CopySearch):
                 self._job.sleep(RETRY_MS)
 
     def _drop_some(self, slots: list[int]) -> list[int]:
-        """Asks the owners for proofs that they have all records of these slots, and drops the proved slots that nothing holds
-        back. Returns the slots that are worth another try: those that had to wait, or got no answer.
+        """Asks the owners for proofs for these slots, and drops each proved slot whose records this node no longer needs.
+
+        Returns the slots that are worth another try: those that could not be dropped yet, and those about which no owner has
+        answered.
         """
         tree = self._store.tree
         free = self._free_among(slots)
@@ -168,12 +175,14 @@ class SurplusCopies(CopySearch):
         return [slot for slot in slots if slot not in settled or slot in proofs.roots]
 
     def _approve(self, proofs: _Proofs, slots: Sequence[int]) -> list[int]:
-        """Returns those of the slots that may be dropped now, and counts them as dropped.
+        """Returns those of the slots that may be dropped now, and counts them as dropped. A slot qualifies if this node no
+        longer needs its records, and if its Merkle root and its owners are unchanged since the proof.
 
-        A slot qualifies if nothing needs its records, and neither its Merkle root nor its owners have changed since an owner
-        proved that it has them. Before the first drop, this node takes a new id for its dots, so that it cannot reuse a dot
-        of a dropped record (V2). The store calls this when its tree has all writes, and drops the slots before anything else
-        can run.
+        Before the first drop, this node takes a new id under which it counts its writes in version vectors. Under the old id,
+        it could reuse the version number of a dropped record (V2).
+
+        The store calls this method when the Merkle tree includes all writes. The store then drops the returned slots before
+        any other code can run.
         """
         roots = self._store.tree.roots
         changed = self._topology.changed
@@ -192,12 +201,13 @@ class SurplusCopies(CopySearch):
         return approved
 
     def _free_among(self, slots: Sequence[int]) -> list[int]:
-        """Returns those of the slots that could be dropped now: their Merkle trees are complete, and nothing here needs their
-        records.
+        """Returns those of the slots that have a complete Merkle tree, and whose records this node no longer needs.
 
-        A backup may need them, and so may a hint, a Paxos vote, or a write that waits to be handed over because its key has
-        become linearizable. The result is empty if the store has failed, or the hints and votes are not loaded yet, or there
-        are too many hints to check.
+        A backup, a hint or a Paxos vote may need the records. So may an ordinary write that has reached a linearizable key,
+        and still waits for a decision by consensus.
+
+        The result is empty if the store has failed, if the hints or votes are not loaded yet, or if there are too many hints
+        to check.
         """
         hints = self._hints
         late = self._shared.late_writes.keys

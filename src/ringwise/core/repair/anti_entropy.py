@@ -55,8 +55,8 @@ class Round(NodeProtocol):
     """Is one round of anti-entropy, which compares this node with its peers, one after another."""
 
     def __init__(self, shared: SharedState, repair: AntiEntropy, report: RoundReport | None) -> None:
-        """Chooses the peers of the round, in random order. `report` collects what the round leaves out. It is None unless an
-        operator has asked for the round.
+        """Chooses the peers of the round, in random order. `report` collects the slots that the round fails to compare.
+        `report` is None unless an operator has asked for the round.
         """
         super().__init__(shared)
         self._repair = repair
@@ -117,11 +117,11 @@ class Round(NodeProtocol):
         self._report.leave_out(peer, reason, slots)
 
     def peer_lacks(self, peer: NodeId, key: DifferingKey) -> None:
-        """Notes that a peer lacks a key of a `memory` bucket, and evicts this node's copy once a majority of the owners in
-        some data centre lacks it.
+        """Notes that a peer lacks a key of a `memory` bucket, which is a cache whose owners evict keys independently. Evicts
+        this node's copy of the key once a majority of the owners in some data centre lacks the key.
 
-        Those owners may have acknowledged and evicted a later write of the key, and lost the hint for this node. So this
-        node's copy may be outdated (S7). A linearizable key is not evicted.
+        That majority may have acknowledged a later write, evicted the key, and lost the hint for this node. So this node's
+        copy may be outdated (S7). A linearizable key is never evicted.
         """
         lacking = (*self._lacking.get(key.local, ()), peer)
         self._lacking[key.local] = lacking
@@ -150,10 +150,11 @@ class PeerRepair(NodeProtocol):
         self.reached = 0  # the slots are compared in ascending order, and this is the present one
 
     def run(self) -> None:
-        """Compares the shared slots with the peer, and exchanges the records that differ. The keys of `memory` buckets follow
-        if they are due. A peer that lacks much may be left to copy that by itself.
+        """Compares the slots that both nodes own with the peer, and exchanges the records that differ. If the peer lacks many
+        records, the comparison may stop early, because the peer copies them more cheaply in its own round.
 
-        Raises RemoteFailed if the comparison has to be given up.
+        The keys of `memory` buckets (caches) are in no Merkle tree. They are compared afterwards, if an operator has asked
+        for that or a write to them may have been missed. Raises RemoteFailed if the comparison has to be given up.
         """
         round_ = self._round
         eviction = self._repair.eviction
@@ -176,8 +177,8 @@ class PeerRepair(NodeProtocol):
             compared.add(self.peer)
 
     def close(self) -> None:
-        """Deletes the references to the helper objects, which refer back to this one. A node collects reference cycles only
-        seldom.
+        """Deletes this object's references to its helper objects, which refer back to it. Without these reference cycles the
+        memory is freed at once, and need not wait for Python's garbage collector, which a node seldom runs.
         """
         del self._remote, self._pace, self.sync, self.exchange
 
@@ -191,8 +192,11 @@ class PeerRepair(NodeProtocol):
             self._remote.pause()  # a page takes a millisecond or two
 
     def _take(self, found: Finding) -> None:
-        """Counts and reports what one question to the peer has found, and exchanges the differing keys that are due. Then
-        waits until the budget for background work allows the next question (S5).
+        """Processes `found`, the result of one request to the peer. It updates the statistics, reports the slots that could
+        not be compared, and queues the keys that differ.
+
+        It then exchanges the records of the keys that have been queued long enough to rule out a write in flight. Finally, it
+        waits until the node's time budget for background work allows the next request (S5).
         """
         self._tally.differing += found.copied
         if found.left_out:
@@ -238,8 +242,8 @@ class AntiEntropy(NodeProtocol):
         """Sets up the periodic rounds.
 
         `holds_up(peer)` tells whether this node must not list its keys for that peer yet, for example because transactions
-        from before a change of owners are unfinished. `convert` is called with the row key of a linearizable key whose owners
-        cannot be repaired by a merge (V10).
+        from before a change of owners are unfinished. `convert(row_key)` is called for a linearizable key whose copies differ
+        and cannot be merged, so that consensus can make them equal (V10).
         """
         super().__init__(shared)
         self.catch_up = catch_up
@@ -290,11 +294,11 @@ class AntiEntropy(NodeProtocol):
             self.report.tally = self.tally.since(self.report.before)
 
     def catches_up(self, peer: NodeId, position: int) -> bool:
-        """Notes that a peer lacks many records from this position in the key space on, and returns whether to leave the
-        copying to that peer.
+        """Notes that a peer lacks many records from `position` in the key space onwards. Returns True if this node should
+        leave those records to the peer, which copies them more cheaply in its own anti-entropy.
 
-        The peer's own anti-entropy should copy them. Returns False if the position has not advanced for `PATIENCE_ROUNDS`
-        repair intervals, so that this node has to send them.
+        Returns False if the peer's position has not advanced for `PATIENCE_ROUNDS` repair intervals. This node then has to
+        send the records itself.
         """
         before, since_ms = self.behind.get(peer, (-1, self._now.now_ms))
         if self._now.now_ms - since_ms > PATIENCE_ROUNDS * self._config.repair_interval_ms:
@@ -340,8 +344,11 @@ class AntiEntropy(NodeProtocol):
         return self._store.tree.ready.count(1, 0, self._topology.slots)
 
     def _holds_records(self) -> bool:
-        """Returns whether a record is on its way between this node and a peer, or waits for the disk. Tombstones must not be
-        collected meanwhile (V8).
+        """Returns whether anti-entropy has a record in transit: on the way between this node and a peer, or waiting for the
+        disk.
+
+        Tombstones must not be collected meanwhile, because an old record that arrives afterwards would bring a deleted key
+        back (V8).
         """
         return self._current is not None and bool(self._current.exchange.batch or self._current.sync.is_copying)
 

@@ -53,6 +53,9 @@ COLLECTIONS_AT_ONCE = 16  # To store so many takes the event loop one or two mil
 class Bootstrap(NodeProtocol):
     """Copies the data of the slots that this node is to own from their present owners, the *donors*. It works for as long as
     the topology has such slots.
+
+    The copying proceeds in *rounds* of consecutive slots. A large collection arrives in *pages*, which are pieces with some
+    of its members. The collection itself is stored only once all its pages are on the disk.
     """
 
     def __init__(self, shared: SharedState, responder: HashResponder, catch_up: CatchUp, eviction: Eviction) -> None:
@@ -148,10 +151,11 @@ class Bootstrap(NodeProtocol):
 
     @property
     def _purpose(self) -> object:
-        """Returns a value that identifies the present task of copying, which begins anew when the value changes.
+        """Returns a value that identifies the present task of copying. The copying starts again whenever this value changes.
 
-        It changes with the slots, and when a bucket is flushed, because the data from before are void (T5). It also changes
-        if the slots belonged to other nodes for a while, because this node has then missed writes.
+        The value changes when the slots to copy change. It changes when a bucket is emptied, as by FLUSHDB, because the data
+        copied before are then obsolete (T5). It also changes if the slots were assigned to other nodes for a while, because
+        this node has then missed writes.
         """
         return self.slots, self._since, self._buckets.void_count
 
@@ -194,8 +198,9 @@ class Bootstrap(NodeProtocol):
         self._synced_from = position
 
     def _copy_round(self, donors: Sequence[Donor], slots: int) -> int:
-        """Copies the next `slots` consecutive slots from these donors. Returns how many slots the next round should take, so
-        that it fills about a sixteenth of the memtable.
+        """Copies one round from these donors. `slots` is the number of consecutive slots in the round.
+
+        Returns the number of slots for the next round, chosen so that their data fill about a sixteenth of the memtable.
         """
         end_slot = min(ALL_SLOTS, min(each.next_slot for each in donors) + slots)
         before_bytes = sum(each.sent_bytes for each in donors)
@@ -207,8 +212,8 @@ class Bootstrap(NodeProtocol):
         return max(1, min(ROUND_SLOTS_MAX, int(slots * growth)))
 
     def _staged_roots(self) -> dict[int, int]:
-        """Returns, by slot, what the large collections that are received but not stored yet will add to this node's Merkle
-        roots.
+        """Returns, by slot, the XOR of the Merkle hashes of the large collections that are received but not stored yet. This
+        node's Merkle root of the slot will change by that value when the collections are stored.
         """
         roots: dict[int, int] = {}
         for donor in self.donors.values():
@@ -219,8 +224,8 @@ class Bootstrap(NodeProtocol):
     def _store_collections(self) -> bool:
         """Stores the received large collections whose pages are on the disk by now, and returns whether there were any.
 
-        A collection that cannot be stored is fetched again from all donors. The copy from another donor may have skipped its
-        slot, because with this collection the Merkle roots seemed equal.
+        If a collection cannot be stored, it is requested again from every donor of its slot. That is needed because this node
+        may have skipped the slot at the other donors, whose Merkle roots matched its own with this collection counted in.
         """
         has_stored = False
         for donor in self.donors.values():
@@ -233,8 +238,10 @@ class Bootstrap(NodeProtocol):
         return has_stored
 
     def _choose_donors(self, replicas: Replicas, slots: Sequence[int]) -> None:
-        """Assigns these slots, which `replicas` store, to their donors. The owner that leaves is the only donor. If none
-        leaves, or it is down or cannot read all records, all serving owners are donors.
+        """Chooses the donors for these slots among `replicas`, the nodes that store the slots.
+
+        If this node takes the place of an owner, that leaving owner is the only donor. All owners that have the data are
+        donors if no owner leaves, if the leaving owner is down, or if it cannot read all its records.
         """
         leaving = replicas.leaving
         peers = replicas.serving
@@ -251,11 +258,11 @@ class Bootstrap(NodeProtocol):
                 donor.add(replicas, slots)
 
     def _has_enough(self) -> bool:
-        """Returns whether, for each slot, the copies from enough donors are complete to include every write that a majority
+        """Returns whether this node has finished copying each slot from enough donors to have every write that a majority
         acknowledged.
 
-        It returns False while a received large collection is not stored yet, because the copy from another donor may have
-        skipped a slot in reliance on that collection.
+        Returns False while a received large collection is not stored yet. This node may have skipped that collection's slot
+        at other donors, because it counted the collection as stored when it compared Merkle roots.
         """
         return not self._has_staged_collections() and all(map(self._is_copied, self.slots))
 
@@ -269,10 +276,11 @@ class Bootstrap(NodeProtocol):
         return self._are_enough(replicas, done, whole) and self._are_enough(local, done, whole)  # T7
 
     def _are_enough(self, replicas: Replicas, done: set[NodeId], whole: set[NodeId]) -> bool:
-        """Returns whether the donors in `done` suffice for the slots of `replicas`. `whole` has those of them that could read
-        all records.
+        """Returns whether this node has copied from enough donors for the slots that the nodes in `replicas` store.
 
-        They suffice if `whole` has the leaving owner or a majority of the owners, or if all other owners are done.
+        `done` has the donors from which the copying has finished. `whole` has those of them that could read all their
+        records. It is enough if `whole` includes the owner whose place this node takes, or a majority of the owners. It is
+        also enough if `done` includes every other owner that has the data.
         """
         count = len(replicas.owners)
         # A majority, and not only as many as see each acknowledged write. Otherwise N could grow twice while a majority of the

@@ -54,6 +54,9 @@ class Finding(NamedTuple):
 class Comparison(NodeProtocol):
     """Compares this node's keys in a range, and the checksums of their records, with those of a peer. All methods may raise
     RemoteFailed.
+
+    A range consists of *positions*: numbers that order the keys by slot, and then by hash. A *page* is as many keys as one
+    reply of the peer lists. A *finding* is the result of one request to the peer, with the keys that differ.
     """
 
     def __init__(self, remote: SyncPeer, responder: HashResponder) -> None:
@@ -63,8 +66,8 @@ class Comparison(NodeProtocol):
         self._responder = responder
 
     def pages(self, keys: Range, caches: bool = False) -> Iterator[Finding]:
-        """Compares a range with the peer page by page, and yields a finding with the differing keys of each page. With
-        `caches`, it compares only the rows of `memory` buckets (S7).
+        """Compares a range with the peer page by page, and yields a finding for each page. With `caches`, it compares only
+        the keys of `memory` buckets, which are caches and are in no Merkle tree (S7).
         """
         while keys:
             found = self.page(keys, caches)
@@ -72,11 +75,13 @@ class Comparison(NodeProtocol):
             keys = keys.behind(found.upto)
 
     def parts(self, leaf: Range, key_count: int, difference: int | None) -> Iterator[Finding]:
-        """Compares a large Merkle leaf of about `key_count` keys with the peer, and yields a finding after each question.
+        """Compares a large Merkle leaf of about `key_count` keys with the peer, and yields a finding after each request.
 
-        It divides the leaf into parts, and lists only the keys of the parts whose hashes differ, or cannot be computed.
-        `difference` is the XOR of both nodes' hashes of the whole leaf, or None if unknown. The comparison stops early once
-        the XOR of the parts' differences equals it, because the rest of the leaf is then equal.
+        It divides the leaf's range into equal parts, and compares the hashes of the parts. It lists keys only for the parts
+        whose hashes differ or cannot be computed.
+
+        `difference` is the XOR of both nodes' hashes of the whole leaf, or None if unknown. A leaf's hash is the XOR of its
+        parts' hashes. So the comparison stops early once the parts compared so far account for all of `difference`.
         """
         part_bits = LEAF_SHIFT - max(PARTS_MIN - 1, key_count // PART_KEYS).bit_length()
         found = 0
@@ -98,7 +103,9 @@ class Comparison(NodeProtocol):
 
     def _compare_parts(self, keys: Range, part_bits: int) -> list[int]:
         """Divides the range into parts of 2^`part_bits` positions, and returns for each part the XOR of this node's hash and
-        the peer's, which is 0 if they are equal. The list covers only the first parts, as far as both nodes could hash them.
+        the peer's hash. A part with equal hashes has a 0.
+
+        The list may cover only the first parts, or be empty, because each node hashes only a limited number of keys at once.
         """
         self.remote.wait_for_link()
         own = self._responder.own_parts(self._job, keys.start, keys.end, part_bits)

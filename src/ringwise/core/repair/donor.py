@@ -61,8 +61,14 @@ class CopyContext(NamedTuple):
 
 
 class Donor(NodeProtocol):
-    """Copies rows from one present owner of some slots, the donor, to this node, and keeps the progress of that copy. Its
-    methods wait on the fiber of the job.
+    """Copies the rows of some slots to this node from one of their present owners, the *donor*, and keeps the progress of
+    that copy.
+
+    The rows come in batches, in the order of their *storage keys*, which begin with the slot. A record that cannot be stored
+    from its batch is queued, and is later *fetched* singly by its key. A large collection comes in *pages*, which are pieces
+    with some of its members. It is stored only once all its pages are on the disk.
+
+    The methods run in a background job. A method that waits suspends only that job, and not the event loop.
     """
 
     def __init__(self, shared: SharedState, context: CopyContext, peer: NodeId) -> None:
@@ -87,8 +93,8 @@ class Donor(NodeProtocol):
         self._tries: dict[bytes, int] = {}  # It counts their tries, by row key.
 
     def add(self, replicas: Replicas, slots: Sequence[int]) -> None:
-        """Adds these slots, which `replicas` store, to those that are copied from the donor. The copying then starts again at
-        its first slot.
+        """Adds these slots to those that are copied from the donor. `replicas` are the nodes that store the added slots. The
+        copying then starts again at the lowest of all slots to copy.
         """
         self.gives.append(replicas)
         self.slots += len(slots)
@@ -132,11 +138,11 @@ class Donor(NodeProtocol):
         return 1.0 if self.done else 0.95 * (1 - min(self.left, self.slots) / max(1, self.slots))
 
     def copy_slots(self, end_slot: int, staged_roots: Mapping[int, int], between_batches: Callable[[], object]) -> None:
-        """Copies the donor's slots below `end_slot`, and calls `between_batches` after each batch. If the copy fails, it
-        returns after a pause, and the next call goes on.
+        """Copies the donor's slots below `end_slot`, and calls `between_batches` after each batch. If the copy fails, the
+        method returns, after a pause if the donor is still up. The next call then continues the copy.
 
-        Slots whose Merkle roots equal the donor's are left out. `staged_roots` has what the collections that are received but
-        not stored yet will add to this node's roots.
+        A slot is skipped if this node's Merkle root equals the donor's. For that comparison, `staged_roots` gives the hash,
+        by slot, of the large collections that this node has received but not stored yet.
         """
         context = self._context
         try:
@@ -172,8 +178,10 @@ class Donor(NodeProtocol):
         return [slot for slot in slots if slot not in equal]
 
     def _copy_batches(self, sync: RangeSync, slots: list[int], between_batches: Callable[[], object]) -> None:
-        """Copies the rows of these slots batch by batch, beginning at the storage key `_start`, which it advances. Raises
-        RemoteFailed if the donor or this node's store fails.
+        """Copies the rows of these slots batch by batch, and calls `between_batches` after each batch.
+
+        It begins at the storage key `self._start`, and advances that key with each batch. Raises RemoteFailed if the donor or
+        this node's store fails.
         """
         pace = self._context.pace
         ticket = 0
@@ -197,8 +205,11 @@ class Donor(NodeProtocol):
                 return
 
     def _ask(self, remote: SyncPeer, slots: list[int], ticket: int) -> tuple[RowBatch, bytes, int]:
-        """Asks the donor for the next batch of rows. Returns the batch, the storage key at which the following batch starts,
-        or b"" after the last, and the ticket with which the donor continues its read. Raises RemoteFailed.
+        """Asks the donor for the next batch of rows in these slots. `ticket` is the number by which the donor finds the read
+        that it has kept open since the last batch, or 0 for a new read.
+
+        Returns the batch, the storage key at which the following batch starts, and the ticket for the following batch. The
+        storage key is b"" after the last batch. Raises RemoteFailed if the donor refuses or does not answer.
         """
         pace = self._context.pace
         rows_max = min(BATCH_ROWS_MAX, pace.keys_at_once)
@@ -229,11 +240,11 @@ class Donor(NodeProtocol):
     # -- storing
 
     def _store_batch(self, remote: SyncPeer, batch: RowBatch) -> None:
-        """Stores a batch of the donor's rows in bulk, and then merges one by one the rows that the store could not take in
-        bulk.
+        """Stores a batch of the donor's rows in bulk. Rows that the store cannot take in bulk, such as those of keys that
+        this node already has, are then merged one by one.
 
-        Such are the rows of keys that this node already has. If the donor has sent only the checksum of a record, or the
-        merge fails, the record is queued to be fetched later. Raises RemoteFailed.
+        A record is queued to be fetched later if the donor has sent only its checksum, or if its merge fails. Raises
+        RemoteFailed.
         """
         if not (batch.keys or batch.pages):
             return
@@ -265,21 +276,25 @@ class Donor(NodeProtocol):
         return ingested
 
     def store_collections(self, staged: dict[bytes, bytes]) -> dict[bytes, bytes]:
-        """Stores large collections from this donor whose pages are on the disk, and returns those that could not be stored.
-        Both dictionaries have records by row key.
+        """Stores the large collections in `staged`, whose pages are already on the disk, and returns the collections that
+        could not be stored. Both the argument and the result map row keys to records.
         """
         return {row_key: record for row_key, record, state in self._intake.merge(staged) if state is None}
 
     def let_requests_pass(self) -> None:
-        """Suspends the job until a later turn, so that requests are served meanwhile. It waits for an empty task of a worker,
-        because `job.pause` would last until the next run of the timers.
+        """Suspends the job briefly, so that the event loop can serve requests.
+
+        To do so, it hands an empty task to a worker thread, and waits for the result. `job.pause` would wait longer, until
+        the node's timers run next.
         """
         self._job.wait(partial(self._store.compute, bool))
 
     # -- single records
 
     def fetch_later(self, row_key: bytes, checksum: bytes) -> None:
-        """Queues a record to be fetched from the donor by its key. Does nothing if the donor does not give its slot, or this
+        """Queues a record to be fetched from the donor by its key. `checksum` is that of the donor's record.
+
+        Does nothing if the record's slot is not copied from this donor, if its bucket has been emptied or dropped, or if this
         node's record already has this checksum.
         """
         slot = slot_of_row(row_key)
@@ -312,8 +327,10 @@ class Donor(NodeProtocol):
                     self._report_unreadable()
 
     def _skip(self) -> None:
-        """Skips slots that the donor's disk cannot read, and reports them, so that they are left to the other donors. Each
-        further skip in a row leaves out twice as many slots.
+        """Skips the next slots after the donor has failed to read them from its disk, and reports the failure in this node's
+        status. The data of these slots then have to come from other donors.
+
+        The first call skips one slot. Each further call skips twice as many, until a batch succeeds.
         """
         self._start = min(ALL_SLOTS, self.next_slot + (1 << self._skips)).to_bytes(2)
         self._read_tries = 0

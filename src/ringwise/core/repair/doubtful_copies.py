@@ -22,11 +22,11 @@ from ringwise.core.peers.messages import NodeId
 
 
 class DoubtfulCopies(NodeProtocol):
-    """Notes which present owners (donors) have sent this new owner each key of a `memory` bucket, and evicts the doubtful
-    keys.
+    """Evicts cached keys that may be outdated, after this node has copied them as the new owner of their slots.
 
-    A key is *doubtful* if a majority of its owners lacks it. They may have evicted a later write, so the copy may be
-    outdated.
+    A `memory` bucket is a cache whose owners evict keys independently. This class notes which present owners (*donors*) have
+    sent each key of such a bucket. A key is *doubtful* if a majority of its owners lacks it. That majority may have stored a
+    later write and then evicted the key.
     """
 
     def __init__(self, shared: SharedState, job: Job, eviction: Eviction) -> None:
@@ -44,7 +44,11 @@ class DoubtfulCopies(NodeProtocol):
             self._senders[slot_of_row(row_key)][row_key].add(donor)
 
     def evict(self, end_slot: int) -> None:
-        """Evicts the doubtful keys of the slots below `end_slot`, and forgets their senders. It waits on the job's fiber."""
+        """Evicts the doubtful keys of the slots below `end_slot`, and forgets which donors have sent the keys of those slots.
+
+        It must run in the background job that copies the slots, because it suspends that job now and then to let requests be
+        served.
+        """
         count = 0
         for slot in [slot for slot in self._senders if slot < end_slot]:
             for row_key, senders in self._senders.pop(slot).items():

@@ -40,16 +40,19 @@ _FROM_DIGITS = bytes.maketrans(b"01", b"\0\1")
 
 
 def pack_slots(wanted: bytes, first: int, last: int) -> bytes:
-    """Packs the flags of the slots first <= slot < last into one bit each, for a message. `wanted` has a byte for each slot,
-    1 or 0.
+    """Returns a bitmap for a message, with one bit for each slot with first <= slot < last. The bit is the slot's byte in
+    `wanted`, which is 1 for a selected slot and 0 for any other.
     """
     bits = wanted[first:last].translate(b"01" + bytes(254)).decode()
     return int(bits or "0", 2).to_bytes((last - first + 7) // 8, "big")
 
 
 def unpack_slots(packed: bytes, first: int, last: int) -> bytes:
-    """Expands the bits that `pack_slots` has made into one byte for each slot, which is 0 outside first <= slot < last. Empty
-    input stands for all slots, and gives an empty result.
+    """Expands a bitmap of the slots with first <= slot < last, as `pack_slots` makes it, into one byte for each slot of the
+    cluster.
+
+    The byte is 1 for a selected slot, and 0 for any other. An empty bitmap means that all slots are selected, and gives an
+    empty result.
     """
     if not packed:
         return b""
@@ -58,15 +61,19 @@ def unpack_slots(packed: bytes, first: int, last: int) -> bytes:
 
 
 def _to_send(record: bytes) -> bytes:
-    """Returns the record if it can be sent in a page. Returns b"" for a mere checksum or a delta, so that the peer has to
-    read the record by its key.
+    """Returns what to send a peer for `record` in a reply that lists a range of keys with their records.
+
+    That is the record itself if it is complete. It is b"" if `record` is only a checksum, or only a set of changes to a
+    value. The peer then has to read that key separately.
     """
     return record if len(record) > DIGEST_BYTES and not is_delta(record) else b""
 
 
 def _are_parts(numbers: list[int], shared: bytes) -> bool:
-    """Returns whether the numbers of a question are valid: a start, an end and a number of bits that divide a range within
-    one shared slot into at most `PARTS_MAX` whole parts.
+    """Returns whether `numbers` is a valid request of a peer for the hashes of the equal parts of a range of keys.
+
+    `numbers` must be [start, end, bits], where each part has the length 2^bits. The range from start to end must consist of 1
+    to `PARTS_MAX` whole parts. It must also lie within one slot that both nodes own, which is a slot with a 1 in `shared`.
     """
     if len(numbers) != 3 or not 0 <= numbers[2] <= POSITION_BITS:
         return False
@@ -77,7 +84,13 @@ def _are_parts(numbers: list[int], shared: bytes) -> bool:
 
 
 class HashResponder(NodeProtocol):
-    """Provides this node's Merkle hashes and lists of keys, both for the questions of peers and for its own comparisons."""
+    """Provides this node's Merkle hashes and lists of keys, both for the requests (*questions*) of peers and for its own
+    comparisons.
+
+    The levels of the Merkle tree are the root, groups of slots, slots and leaves. A large leaf can be divided further into
+    equal *parts*. A *position* is a number that orders the keys by slot, and then by hash. A slot is *shared* with a peer if
+    both nodes own it. The tree takes in writes with a delay, so it may lack the latest ones.
+    """
 
     def __init__(self, shared: SharedState, tally: RepairTally, holds_up: Callable[[NodeId], bool]) -> None:
         """Sets up the responder.
@@ -121,8 +134,10 @@ class HashResponder(NodeProtocol):
         return shared
 
     def send_hashes(self, link: Link, question: GetHashes, tries: int = 0) -> None:
-        """Answers a peer's question about Merkle hashes, or refuses it. If the tree lacks recent writes, the answer is put
-        off to a later turn. `tries` counts how often it has been put off.
+        """Answers a peer's question about Merkle hashes, or refuses it.
+
+        If the tree lacks recent writes, a timer tries to answer again shortly. `tries` is the number of earlier tries. After
+        `FOLDS_MAX` tries, the question is answered from the tree as it is.
         """
         refusal = self._refuse_epoch(question.epoch)
         if not refusal and question.level == messages.PARTS:
@@ -168,10 +183,11 @@ class HashResponder(NodeProtocol):
         return hashes
 
     def send_digests(self, link: Link, question: GetDigests) -> None:
-        """Answers a peer's question about a range with a page of its keys and their checksums, once the store has listed
-        them. The question may also ask for the records, or only for the slots' Merkle roots.
+        """Answers a peer's question about a range of positions with the first keys in that range and their checksums. The
+        answer is sent later, once the store has listed the keys.
 
-        It is refused if the epochs differ, or this node cannot list the keys at present.
+        The question may also ask for the records, or only for the slots' Merkle roots. The question is refused if the two
+        nodes' topology epochs differ, or if this node cannot list the keys at present.
         """
         refusal = self._refuse_epoch(question.epoch)
         if not refusal and self._holds_up(link.peer):  # R11, R12
@@ -210,10 +226,11 @@ class HashResponder(NodeProtocol):
         self._peers.post(link, encode(reply) if question.records else self._encode(reply))
 
     def roots(self, first: int, last: int) -> list[int]:
-        """Returns the Merkle root of each slot with first <= slot < last. A root is 0 if the slot has no records, or its tree
-        is not ready.
+        """Returns the Merkle root of each slot with first <= slot < last. A root is 0 if the slot has no records, or if its
+        tree is incomplete.
 
-        The list is empty if the trees do not cover all records: with `memory` buckets (S7), or after a burst of writes.
+        The list is empty if the roots would not cover all records. That is so while the tree lacks many recent writes. It is
+        also so if a `memory` bucket (a cache) exists, because its keys are in no tree (S7).
         """
         tree = self._store.tree
         if any(map(is_memory_row, self._live)) or not self._store.fold(2 * FOLDED_AT_ONCE):
@@ -221,7 +238,7 @@ class HashResponder(NodeProtocol):
         return list(map(mul, tree.roots[first:last], tree.ready[first:last]))
 
     def _encode(self, message: HashesReply | DigestsReply) -> bytes:
-        """Encodes a reply as a frame, and adds its size to the tally of bytes that are sent for hashes."""
+        """Returns the encoded reply, and adds its size to the statistics of the bytes that anti-entropy sends for comparisons."""
         frame = encode(message)
         self.tally.hash_bytes += len(frame)
         return frame

@@ -48,7 +48,11 @@ class Merged(NamedTuple):
 
 
 class Intake(NodeProtocol):
-    """Stores the records that repair gets from one peer, merging each with this node's own. It runs on the fiber of a job."""
+    """Stores the records that repair gets from one peer, and merges each with this node's own record of the same key.
+
+    A *page* is the records of one reply of the peer, by row key. The methods run in a background job. A method that waits
+    suspends only that job, and not the event loop.
+    """
 
     def __init__(
         self,
@@ -74,8 +78,10 @@ class Intake(NodeProtocol):
         self.joins = 0  # So many records have met a record of this node.
 
     def store_page(self, page: dict[bytes, bytes], old: float) -> list[bytes]:
-        """Stores those of the peer's records, given by row key, whose stamps are below `old`, and ignores the newer ones. The
-        records have to be intact. Returns the row keys of those that could not be stored.
+        """Stores those records of the page that were last written before the timestamp `old`, and ignores the newer ones.
+        Returns the row keys of the records that could not be stored.
+
+        The caller must have verified the records' checksums.
         """
         others: list[bytes] = []
         for row_keys in self._batches(page):
@@ -97,8 +103,10 @@ class Intake(NodeProtocol):
         ]
 
     def _batches(self, page: dict[bytes, bytes]) -> list[list[bytes]]:
-        """Returns the page's row keys in one list for each incarnation of a bucket, because a chunk of the log can hold only
-        one. Rows of flushed, dropped and `memory` buckets are left out.
+        """Groups the row keys of the page by bucket, because one entry of the commit log can hold rows of only one bucket.
+
+        It leaves out obsolete rows, whose bucket has since been emptied or dropped. It also leaves out the rows of `memory`
+        buckets, which are caches whose owners evict different keys.
         """
         batches: dict[bytes, list[bytes]] = {}
         for prefix, row_keys in groupby(page, _prefix_of):
@@ -107,8 +115,10 @@ class Intake(NodeProtocol):
         return list(batches.values())
 
     def _store_rows(self, rows: Chunk) -> list[bytes]:
-        """Logs and stores a batch of rows without merging them. Returns the row keys of those that the store refuses, because
-        this node may have a record that needs a merge.
+        """Logs and stores a batch of the peer's rows without merging them. Returns the row keys of the rows that the store
+        refuses.
+
+        The store refuses a row if this node may have a record of the same key with which the row has to be merged.
         """
         if any(map(is_linearizable, rows.records)):  # R7: no read shows it before the disk has it
             self._shared.synced_log.note()
@@ -121,10 +131,11 @@ class Intake(NodeProtocol):
         return [rows.row_keys[at] for at in refused]
 
     def _note_bases(self, rows: Chunk) -> None:
-        """Marks the peer's records in `rows` that include all of this node's record of their key, and so need no merge.
+        """Marks each of the peer's records in `rows` that supersedes this node's record of the same key, and so needs no
+        merge.
 
-        The mark is the row's base, which it sets to the checksum of this node's record. The store then simply replaces that
-        record.
+        To mark a record, it sets the record's entry in `rows.bases` to the checksum of this node's record. The store takes
+        that as permission to replace this node's record.
         """
         for at, (local, record) in enumerate(
             zip(map(self._store.find, rows.slots, rows.row_keys), rows.records, strict=True)
@@ -192,9 +203,10 @@ class Intake(NodeProtocol):
 
 
 def _is_simple(record: bytes) -> bool:
-    """Returns whether a peer's record can be stored as it is, in a batch with others.
+    """Returns whether a peer's record can be stored as it is, in one batch with other records.
 
-    A record with the Paxos state of a linearizable key cannot, because that state has to be in the log (R7). Nor can a large,
-    indexed collection, because it is logged as its changes from this node's present record.
+    The record must be the whole state of a key in one of the usual formats. A Paxos record of release 0.4.0 does not qualify,
+    because its ballots are those of the peer (R7). A large collection with an index does not qualify either, because a node
+    logs only the changes to such a collection.
     """
     return is_ordinary_state(record) and as_indexed(record) is None

@@ -71,8 +71,10 @@ class KeyExchange(NodeProtocol):
         self._differing.append(key)
 
     def run(self, to_the_end: bool = False) -> None:
-        """Exchanges the records of the queued keys whose delay has passed. It waits for the delay of the other keys only if
-        too many are queued, or with `to_the_end`.
+        """Exchanges the records of those queued keys whose delay has passed.
+
+        Normally it then returns, and the other keys stay queued. If too many keys are queued, it waits for further delays to
+        pass. With `to_the_end`, it waits and exchanges until the queue is empty.
         """
         while self._differing:
             seen_ms = self._differing[0].seen_ms

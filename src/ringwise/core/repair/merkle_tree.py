@@ -82,8 +82,11 @@ def _unpack_leaves(number: int) -> array[int]:
 
 
 def encode_leaves(numbers: bytes, hashes: array[int] | None, root: int) -> bytes:
-    """Returns the 64 leaf hashes of one slot as a big-endian number without leading zero bytes, with the first leaf in the
-    lowest 64 bits. The arguments are the columns of the slot's entry in a `BucketTree`.
+    """Encodes the 64 Merkle leaf hashes of one slot as one big-endian number without leading zero bytes. The first leaf is in
+    the lowest 64 bits.
+
+    `numbers` lists the leaves in use, and `hashes` has their hashes in the same order. All other leaves are 0. `hashes` is
+    None if at most one leaf is in use. That leaf's hash is then `root`, the Merkle root of the slot.
     """
     # hot path
     if hashes is None:
@@ -142,10 +145,13 @@ class _ColumnValues(ValuesView[int]):
 
 
 class BucketTree:
-    """Has the Merkle hashes that come from one bucket.
+    """Has the Merkle hashes that come from the keys of one bucket.
 
-    It is a table in columns, with an *entry* for each slot in use. An entry has the root, the numbers of the leaves in use,
-    and their hashes in the same order. A single leaf needs no array of hashes, because it equals the root.
+    Each slot has 64 leaves. A leaf's hash is the XOR of its keys' hashes, and the slot's root is the XOR of its leaves.
+
+    The hashes are kept in a table of parallel lists (*columns*), with one *entry* for each slot in use. An entry has the
+    root, the numbers of the leaves in use, and those leaves' hashes in the same order. An entry with a single leaf needs no
+    array of hashes, because the leaf equals the root.
     """
 
     def __init__(self) -> None:
@@ -175,8 +181,8 @@ class BucketTree:
         return _INTEGERS[len(self.entries)]
 
     def add_terms(self, entry: int, leaf: int, terms: int) -> None:
-        """XORs `terms`, the hashes of some keys, into one leaf of an entry and into its root. That adds the keys, or removes
-        them if they were there.
+        """XORs `terms` into one leaf of an entry, and into the entry's root. `terms` is the XOR of the hashes of some keys.
+        The call adds these keys to the tree, or removes them if they were in it.
         """
         numbers = self.leaf_numbers[entry]
         if leaf not in numbers:
@@ -186,9 +192,9 @@ class BucketTree:
         self.root_hashes[entry] ^= terms
 
     def add_leaf(self, entry: int, leaf: int) -> bytes:
-        """Adds the leaf with the number `leaf` and the hash 0 to an entry, and returns the numbers of all the entry's leaves.
+        """Adds leaf number `leaf` to an entry, with the hash 0. Returns the numbers of all the entry's leaves.
 
-        If possible, it reuses the place of a leaf whose hash has become 0.
+        If the hash of another leaf has become 0, the new leaf takes that leaf's place in the entry.
         """
         numbers = self.leaf_numbers[entry]
         hashes = self.leaf_hashes[entry]
@@ -218,7 +224,9 @@ class BucketTree:
         self.leaf_hashes[entry] = hashes
 
     def set_hashes(self, entry: int, packed_leaves: int, root: int) -> None:
-        """Replaces the leaves and the root of an entry."""
+        """Replaces the leaves and the root of an entry. `packed_leaves` has all 64 leaf hashes as one number, with the first
+        leaf in the lowest 64 bits.
+        """
         self.root_hashes[entry] = root
         last = max(0, packed_leaves.bit_length() - 1) // 64
         if packed_leaves == root << 64 * last:
@@ -245,7 +253,12 @@ class BucketTree:
 
 
 class MerkleTree:
-    """Has the Merkle trees of all slots of one node."""
+    """Has the Merkle trees of all slots of one node.
+
+    Each slot has 64 leaves, and 128 consecutive slots form a *group*. The hashes are kept apart by bucket, under the *prefix*
+    with which the bucket's row keys begin. A slot is *ready* if its tree is complete, so that it can be compared with a
+    peer's.
+    """
 
     def __init__(self) -> None:
         self.buckets: dict[bytes, BucketTree] = {}  # by prefix
@@ -253,14 +266,14 @@ class MerkleTree:
         self.ready = bytearray(ALL_SLOTS)  # It has a 1 for each slot whose tree is complete.
 
     def apply(self, slot: int, row_key: bytes, old: bytes, new: bytes) -> None:
-        """Updates the tree after a record with the checksum `new` has replaced one with the checksum `old`. The checksum of
-        no record is b"".
+        """Updates the tree after a key's record has changed. `old` is the record's checksum before the change, and `new` is
+        its checksum afterwards. Either is b"" if the key has no record at that time.
         """
         self.add(row_key[:BUCKET_BYTES], leaf_of(slot, key_of(row_key)), term(row_key, old) ^ term(row_key, new))
 
     def add(self, prefix: bytes, leaf: int, terms: int) -> None:
-        """XORs `terms`, the hashes of some keys, into a leaf of the bucket with this prefix, and into the root of its slot.
-        That adds the keys, or removes them if they were there.
+        """XORs `terms` into a leaf of the bucket with this prefix, and into the root of the leaf's slot. `terms` is the XOR
+        of the hashes of some keys. The call adds these keys to the tree, or removes them if they were in it.
         """
         bucket = self.buckets.get(prefix) or self.buckets.setdefault(prefix, BucketTree())
         slot = leaf >> LEAF_BITS
@@ -268,8 +281,8 @@ class MerkleTree:
         self.roots[slot] ^= terms
 
     def include(self, prefix: bytes, bucket: BucketTree | None) -> None:
-        """Replaces the hashes of the bucket with this prefix by `bucket`, or removes them if it is None, and updates the
-        roots of the slots.
+        """Makes `bucket` the new set of hashes for this prefix, and updates the roots of the slots. If `bucket` is None, the
+        prefix's hashes are removed.
         """
         before = self.buckets.pop(prefix, None)
         if bucket is not None:
@@ -308,7 +321,11 @@ class MerkleTree:
         return [reduce(xor, compress(roots[i : i + GROUP_SLOTS], shared[i : i + GROUP_SLOTS]), 0) for i in starts]
 
     def slots(self, group: int, shared: bytes) -> list[int | None]:
-        """Returns the root of each slot in a group, or None for a slot that is not ready, or for which `shared` has a 0."""
+        """Returns the root of each slot in a group, for a comparison with a peer.
+
+        `shared` has a byte for each slot, which is 1 if both nodes own the slot. The result has None for a slot that is not
+        shared or not ready.
+        """
         first = group * GROUP_SLOTS
         slots = range(first, first + GROUP_SLOTS)
         return [self.roots[slot] if shared[slot] and self.ready[slot] else None for slot in slots]

@@ -20,10 +20,11 @@ _POSITION_KEY_BYTES = len(first_storage_key(_NO_BUCKET, 0))
 def ask_older_donor(
     remote: SyncPeer, slots: Sequence[int], start: bytes, rows_max: int, bytes_max: int
 ) -> tuple[RowBatch, bytes, int]:
-    """Asks a donor of release 0.8.0 for the next batch of rows in these slots. Returns the batch, the `start` of the
-    following batch, and the number of requests that the donor has served.
+    """Asks a peer of release 0.8.0, from which this node copies these slots, for the next batch of their rows. The batch
+    begins at the storage key `start`.
 
-    The returned `start` is empty after the last batch. Raises RemoteFailed if the donor refuses or does not answer.
+    Returns the batch, the `start` of the following batch, and the number of requests that the peer has served, which shows
+    its load. The returned `start` is empty after the last batch. Raises RemoteFailed if the peer refuses or does not answer.
     """
     (keys,) = ranges_of_slots(list(slots), gap=slots[-1])
     keys = keys.behind(position_in(start.ljust(_POSITION_KEY_BYTES, b"\0")))

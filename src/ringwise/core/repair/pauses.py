@@ -27,18 +27,19 @@ class Pauses:
         self._fastest_ms = inf
 
     def after(self, took_ms: float) -> float:
-        """Returns how many milliseconds to pause after an answer that took `took_ms`. The pause grows with the answer's
-        excess over the fastest one so far.
+        """Returns how many milliseconds to pause after an answer that took `took_ms`. The more `took_ms` exceeds the time of
+        the fastest answer so far, the longer is the pause.
         """
         self._fastest_ms = min(self._fastest_ms, took_ms)
         return min(PAUSE_MS_MAX, PAUSE_SHARE * took_ms + BUSY_SHARE * (took_ms - self._fastest_ms))
 
 
 class Pace(NodeProtocol):
-    """Says when a copy of records from a peer may ask its next question. The copy gets a share of the time, which shrinks
-    with the load of clients.
+    """Limits how fast a background job copies records from peers, by telling the job when it may send its next request
+    (*question*).
 
-    It also enforces the limit on bytes a second, and that on keys a second if there is one.
+    The more requests of clients the two nodes serve, the longer the job has to pause between its questions. The job must also
+    keep a limit on bytes a second, and an optional limit on keys a second.
     """
 
     def __init__(self, shared: SharedState, keys_per_s: Callable[[], int]) -> None:
@@ -63,12 +64,12 @@ class Pace(NodeProtocol):
 
     @property
     def keys_at_once(self) -> int:
-        """Returns how many keys one question may bring: a tenth of the limit for one second, and at least 1."""
+        """Returns how many keys one question may ask for: a tenth of the limit on keys a second, but at least 1."""
         return max(1, (self._keys_per_s() or NO_LIMIT) // 10)
 
     def note_requests(self, peer: bytes, count: int) -> None:
-        """Updates the estimate of the clients' load on both nodes. `count` is the number of requests that the peer has served
-        so far, as its latest answer tells.
+        """Updates the estimate of the load that clients put on this node and on the peer together. `count` is the number of
+        requests that the peer has served so far, according to the peer's latest answer.
         """
         now_ms = self._now.now_ms
         count += self._shared.requests
@@ -83,8 +84,11 @@ class Pace(NodeProtocol):
         self._requests[peer] = count, now_ms
 
     def pay(self, keys: int, asked_ms: float, size_bytes: int = 0) -> None:
-        """Accounts for a question that was asked at `asked_ms`, and whose keys and bytes are now stored. This moves `due_ms`,
-        the time of the next question, far enough to keep all limits.
+        """Accounts for a finished question, and postpones `due_ms`, the time of the next question, far enough to keep all
+        limits.
+
+        The finished question was sent at `asked_ms`. It has brought `keys` records with `size_bytes` bytes in all, which are
+        now stored.
         """
         took_ms = self._now.now_ms - asked_ms
         load = min(1.0, self._requests_per_s / BUSY_REQUESTS_PER_S) if self.has_clients else 0.0

@@ -59,7 +59,12 @@ BATCH_BYTES = 512 * 1024  # if records vary, twice as much is under way, beside 
 
 class RangeSync(NodeProtocol):
     """Finds the keys in which this node and one peer differ, by their Merkle trees, and copies records that this node lacks.
-    All methods wait on the fiber of its job, and may raise RemoteFailed.
+
+    The levels of a tree are the root, groups of slots, slots and leaves. A large leaf can be divided further into equal
+    *parts*. A *page* is as many keys as one reply of the peer lists, with their checksums and possibly their records. A
+    *finding* is the result of one request to the peer, with the keys that differ.
+
+    The methods run in a background job, and a wait suspends only that job. They may raise RemoteFailed.
     """
 
     def __init__(self, remote: SyncPeer, responder: HashResponder, intake: Intake, pace: Pace) -> None:
@@ -79,9 +84,11 @@ class RangeSync(NodeProtocol):
         self._were_absent = False  # Most of the keys that were stored last were new to this node.
 
     def of_shared_slots(self, only_slot: int | None, is_thorough: bool) -> Iterator[Finding]:
-        """Syncs the slots that both nodes own, or only `only_slot`, and yields a finding after each question to the peer.
+        """Compares the slots that both nodes own, and yields a finding after each request to the peer. Where much differs, it
+        also copies the peer's records. If `only_slot` is not None, it compares only that slot.
 
-        For a slot without a complete tree, the keys are listed and compared if `is_thorough`. Otherwise the slot is left out.
+        A slot without a complete Merkle tree is normally skipped. With `is_thorough`, the keys of such a slot are listed and
+        compared one by one.
         """
         self.fold()
         if only_slot is not None:
@@ -121,8 +128,10 @@ class RangeSync(NodeProtocol):
                 yield from self._compare_leaves(differing)
 
     def _compare_leaves(self, leaves: list[int]) -> Iterator[Finding]:
-        """Finds the differing keys in these Merkle leaves, and yields the findings. It lists all keys of a small leaf, but
-        first compares the hashes of the parts of a large one.
+        """Finds the differing keys in these Merkle leaves, and yields the findings.
+
+        For a small leaf, it lists all keys. For a large leaf, it compares the hashes of the parts, and lists only the keys of
+        the parts that differ.
         """
         large = set()
         if self._topology.allows(Format.PART_HASHES):
@@ -134,8 +143,10 @@ class RangeSync(NodeProtocol):
         yield from self._as_far_as_readable(self._descend_into_leaf, ranges)
 
     def _descend_into_leaf(self, leaf: Range) -> Iterator[Finding]:
-        """Compares the parts of a large leaf with the peer, and yields the findings. It first checks that the leaf still
-        differs, because a write may have been under way, or a repair may have come.
+        """Compares the parts of a large leaf with the peer, and yields the findings.
+
+        It first checks that the leaf still differs. The difference may have vanished since it was found, because a write in
+        flight or a repair has arrived.
         """
         slot, at = divmod(leaf.start >> LEAF_SHIFT, merkle_tree.LEAVES)
         self.fold()
@@ -145,8 +156,8 @@ class RangeSync(NodeProtocol):
         yield from self.comparison.parts(leaf, self._store.records_in(slot) >> LEAF_BITS, difference)
 
     def _both_hashes(self, level: int, parents: list[int]) -> tuple[list[int | None], list[int | None]]:
-        """Returns this node's Merkle hashes below `parents` at this level, and then the peer's. Raises SyncFailed if their
-        numbers differ.
+        """Returns two lists of the Merkle hashes below `parents` at this level: this node's, and the peer's. Raises
+        SyncFailed if the lists differ in length.
         """
         theirs = self.remote.hashes(level, parents)
         own = self._responder.hashes_of(level, parents, self._peer)
@@ -201,8 +212,10 @@ class RangeSync(NodeProtocol):
             keys = keys.behind(page.end)
 
     def _copy_old_records(self, keys: Range, old: int) -> tuple[DigestsReply, dict[bytes, bytes]]:
-        """Gets one page of the peer's records, and stores those that differ and have stamps below `old`. Large records are
-        fetched by their keys. Returns the page, and the records of this node that it has read for the comparison, by row key.
+        """Gets one page of the peer's records, and stores those that differ from this node's and were last written before the
+        timestamp `old`. Large records, of which the page has only checksums, are fetched separately by their keys.
+
+        Returns the page, and a dictionary by row key of the local records that were read for the comparison.
         """
         page, theirs = self._ask_for_records(keys, self._page_keys if self._has_paid else self._responder.page_keys)
         own = {} if self._lacks_most else self._own_records(keys._replace(end=page.end))
@@ -226,7 +239,9 @@ class RangeSync(NodeProtocol):
         return page, own
 
     def _own_records(self, keys: Range) -> dict[bytes, bytes]:
-        """Returns a page of this node's records in the range, by row key, so that equal records of the peer need no look-up.
+        """Reads this node's first records in the range all at once, and returns them by row key. The caller can then skip the
+        peer's equal records without looking up each key.
+
         The read bypasses the cache, and the result may be incomplete.
         """
         limit = 2 * self._page_keys
@@ -252,8 +267,10 @@ class RangeSync(NodeProtocol):
                 yield Finding(upto, left_out=(reason_for(failure), keys.behind(upto).slots))
 
     def _are_near(self, last: int, leaf: int) -> bool:
-        """Returns whether two differing leaves should be listed in one range: they are adjacent, or are in one slot with few
-        keys between them. The leaves between them are equal, so the peer has no more keys there than this node.
+        """Returns whether the keys of two differing leaves, `last` and the later `leaf`, should be listed with one request.
+        They should if the leaves are adjacent, or are in one slot with few keys between them.
+
+        Only this node's tree is consulted. That is enough, because the leaves in between are equal on both nodes.
         """
         if last + 1 == leaf or last >> LEAF_BITS != leaf >> LEAF_BITS:
             return last + 1 == leaf
@@ -261,8 +278,9 @@ class RangeSync(NodeProtocol):
         return sum(map(bool, leaves[last % len(leaves) + 1 : leaf % len(leaves)])) <= GAP_KEYS
 
     def fold(self) -> None:
-        """Adds the latest writes to this node's Merkle tree, in portions with pauses between them. It gives up after
-        `FOLDS_MAX` portions.
+        """Brings this node's Merkle tree up to date with the latest writes, which the store adds to it only with a delay.
+
+        It adds the writes in portions, and pauses between the portions. It gives up after `FOLDS_MAX` portions.
         """
         for _ in range(FOLDS_MAX):
             if self._store.fold(FOLDED_AT_ONCE):
@@ -281,8 +299,8 @@ class RangeSync(NodeProtocol):
         return self._config.frame_bytes_max * (1 if self._pace.has_clients else BULK_FRAMES)
 
     def wait_for_room(self) -> float:
-        """Waits until the pace allows the next question to the peer, and the memtable has room. Returns the time at which the
-        wait has ended.
+        """Waits until the rate limits of copying allow the next request to the peer, and the memtable has room. Returns the
+        time, in milliseconds, at which the wait has ended.
         """
         self.remote.wait_for_link(self._pace.due_ms)
         while self._store.pressure >= 1:  # the rest of the memtable is for clients
@@ -290,8 +308,10 @@ class RangeSync(NodeProtocol):
         return self._now.now_ms
 
     def _ask_for_records(self, keys: Range, limit: int) -> tuple[DigestsReply, dict[bytes, bytes]]:
-        """Asks the peer for a page of at most `limit` rows with their records. Returns the page, and its intact records by
-        row key. Large (V4) and damaged records (S4) are missing there, and have to be fetched by their keys.
+        """Asks the peer for a page of at most `limit` keys with their records. Returns the page, and a dictionary of its
+        intact records by row key.
+
+        The dictionary lacks large records (V4) and damaged records (S4). The caller has to fetch those by their keys.
         """
         limit = min(limit, self._page_keys)
         page = self.remote.page(keys.start, keys.end, limit, keys.wanted, records=True, bytes_max=self._page_bytes)
@@ -304,8 +324,9 @@ class RangeSync(NodeProtocol):
         return page, {row_key: record for row_key, record in rows if record and is_intact(record)}
 
     def _keys_of(self, page: DigestsReply, row_keys: list[bytes]) -> list[DifferingKey]:
-        """Returns a `DifferingKey` for each of these row keys of the peer's page, unless this node is known to have an equal
-        record.
+        """Returns a `DifferingKey`, with both nodes' checksums, for each of these row keys of the peer's page.
+
+        It leaves out a key if this node is known to have an equal record, or if the key's bucket has been emptied or dropped.
         """
         digests = page.by_row() if row_keys else {}
         keys = []
@@ -319,15 +340,19 @@ class RangeSync(NodeProtocol):
     # -- single records
 
     def next_batch(self, keys: Iterable[DifferingKey]) -> list[DifferingKey]:
-        """Returns as many of the first keys as one `fetch` should take. They belong to one incarnation of one bucket (T5),
-        and their records are expected to have about `BATCH_BYTES`.
+        """Returns the first of these keys, as many as one call of `fetch` should take.
+
+        The number is chosen so that their records have at most about `BATCH_BYTES`, judging by the last fetch. The batch also
+        ends before a key of another bucket, or a key from before or after an emptying of the same bucket (T5).
         """
         batch = list(islice(keys, self._batch_keys))
         return list(takewhile(lambda key: key.row_key[:BUCKET_BYTES] == batch[0].row_key[:BUCKET_BYTES], batch))
 
     def fetch(self, batch: list[DifferingKey], only_unchanged: bool = False) -> list[Merged]:
-        """Reads these keys from the peer, merges the records that still differ into this node's own, and returns the outcome
-        for each of them. With `only_unchanged`, it leaves out records that the peer has changed since it listed them.
+        """Reads the keys in `batch` from the peer, and merges each record that still differs into this node's record. Returns
+        the outcome of each merge.
+
+        With `only_unchanged`, it skips a record whose checksum is no longer the one that `batch` gives for the peer.
         """
         merged: list[Merged] = []
         size = 0
@@ -352,16 +377,19 @@ def _unsent(page: DigestsReply, intact: dict[bytes, bytes]) -> Iterable[bytes]:
 
 
 def _pays(needed: int, records: list[bytes]) -> bool:
-    """Returns whether it is cheaper to copy all these records than to find the `needed` ones among them through the Merkle
-    trees. `needed` is their number.
+    """Returns whether it is cheaper to copy all these records of a peer than to search the Merkle trees for those that this
+    node lacks. `needed` is the number of records that this node lacks.
     """
     cost = max(1, len(records), sum(map(len, records)) // RECORD_BYTES)
     return 2 * needed > len(records) or needed * COPIED_FOR_ONE >= cost
 
 
 def _count_newer(own: dict[bytes, bytes], page: DigestsReply, old: int) -> int:
-    """Counts this node's records in `own` that the peer's page lacks or has in an older version. Only records with stamps
-    below `old` count. A large record is only a checksum here, and counts if the page lacks its key.
+    """Counts the records in `own`, which are this node's, that a peer lacks or has in an older version. `page` is the peer's
+    list of its records in the same range of keys.
+
+    A record counts only if it was last written before the timestamp `old`. For a large record, `own` has only a checksum,
+    which tells no age. Such a record counts if `page` lacks its key.
     """
     theirs = dict(zip(page.row_keys, page.records, strict=False))
     count = 0

@@ -38,7 +38,9 @@ RETRY_MS = 1_000.0
 
 
 class _RangeRefill(NodeProtocol):
-    """Fetches the records of one lost range from the other owners, and keeps the progress with each owner."""
+    """Restores one range of keys whose records this node has lost with a damaged block of its disk. It fetches the records
+    from the other owners, and remembers how far each owner has listed its keys.
+    """
 
     def __init__(self, shared: SharedState, job: Job, responder: HashResponder, lost: LostRange) -> None:
         super().__init__(shared)
@@ -58,8 +60,10 @@ class _RangeRefill(NodeProtocol):
         return Range(slots.start << POSITION_BITS, slots.stop << POSITION_BITS, wanted.ljust(ALL_SLOTS, b"\0"))
 
     def go_on(self) -> None:
-        """Has each other owner in turn list its keys in the range, and fetches those that this node has lost, until enough
-        owners have listed all theirs. If an owner fails, the next call goes on with it at the same page.
+        """Asks one owner after another to list its keys in the range, and fetches each listed record that this node has lost.
+        It stops when enough owners have listed all their keys to cover every write that a majority acknowledged.
+
+        If an owner fails, the next call continues that owner's list where it has stopped.
         """
         for peer in self._unlisted:
             if not self.is_done:

@@ -24,8 +24,9 @@ class Reason(Enum):
 
 
 def reason_of(refusal: int) -> Reason:
-    """Returns the reason to report for a peer's code of refusal (core/peers/messages.py). The code 0 stands for an answer
-    that does not fit the question.
+    """Returns the reason that an operator is shown when a peer has refused a request of anti-entropy.
+
+    `refusal` is the peer's error code (core/peers/messages.py). It is 0 if the peer's answer did not fit the request.
     """
     if refusal in (messages.BEHIND, messages.STALE):
         return Reason.TOPOLOGY_CHANGED

@@ -35,7 +35,11 @@ class _Reader(NamedTuple):
 
 
 class RowSender(NodeProtocol):
-    """Sends batches of rows to the new owners of slots, in answer to `GetRows`. It keeps at most one reader for each peer."""
+    """Sends batches of rows to the new owners of slots, in answer to their `GetRows` requests (*questions*).
+
+    Between two questions of a peer, it keeps at most one read open for that peer. Each answer has a *ticket*, a number with
+    which the next question can continue that read.
+    """
 
     def __init__(self, shared: SharedState, holds_up: Callable[[NodeId], bool]) -> None:
         """Sets up the sender.

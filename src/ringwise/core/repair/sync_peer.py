@@ -44,21 +44,31 @@ def cannot_copy(shared: SharedState, peer: NodeId) -> Reason | None:
 
 
 class SyncPeer(Remote):
-    """Asks a peer for its hashes and keys. The constructor and all methods may raise RemoteFailed."""
+    """Sends one peer the requests of a comparison of replicas, for its Merkle hashes and its keys. The constructor and all
+    methods may raise RemoteFailed.
+
+    The levels of a Merkle tree are the root, groups of slots, slots and leaves. A large leaf can be divided further into
+    equal *parts*. A *position* is a number that orders the keys by slot, and then by hash.
+    """
 
     def __init__(
         self, shared: SharedState, job: Job, peer: NodeId, obstacle: Callable[[], Reason | None], tally: RepairTally
     ) -> None:
-        """Sets up the questions to one peer. `obstacle` returns a reason if the job has to give up, which raises SyncFailed.
-        `tally` counts the bytes of the questions about hashes and keys.
+        """Prepares the requests that the background `job` sends to `peer`.
+
+        `obstacle()` returns a reason if the job has to give up, and otherwise None. If it returns a reason, the methods raise
+        SyncFailed. `tally` counts the bytes of the requests for hashes and keys.
         """
         super().__init__(job, peer, ANSWER_TIMEOUTS * shared.config.request_timeout_ms, partial(_give_up_at, obstacle))
         self.shared = shared
         self._tally = tally
 
     def hashes(self, level: int, numbers: list[int]) -> list[int | None]:
-        """Asks the peer for its Merkle hashes at one level, and returns them: the root, all groups, the slots of the groups
-        in `numbers`, the leaves of the slots in `numbers`, or the parts of a range.
+        """Asks the peer for its Merkle hashes at one level, and returns them.
+
+        Depending on `level`, the hashes are those of the root, of all groups, of the slots in the groups `numbers`, or of the
+        leaves in the slots `numbers`. For the hashes of parts, `numbers` is [start, end, bits]: a range of positions, divided
+        into parts of 2^bits positions.
         """
         answer = self.ask(messages.GetHashes, HashesReply, level, numbers)
         self._tally.hash_bytes += self.asked_bytes
@@ -83,8 +93,10 @@ class SyncPeer(Remote):
         return reply
 
     def write(self, chunk: bytes) -> list[tuple[int, int]]:
-        """Sends the peer an encoded chunk of records to merge, and waits for its answer. Returns the index in the chunk and
-        the code of refusal for each record that the peer refuses.
+        """Sends the peer `chunk`, an encoded list of records that the peer is to merge into its own, and waits for the
+        answer.
+
+        Returns a pair for each record that the peer refuses: the record's index in the list, and the error code.
         """
         return self.ask(messages.Write, WriteReply, self.shared.clock.last, chunk)().refused
 

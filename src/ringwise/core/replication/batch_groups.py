@@ -21,10 +21,11 @@ NOT_BLIND = 1 << 19
 
 
 class BatchGroups(dict[int, int]):
-    """Decides which sets of owners share a batch. It maps the number of a set to some bits of the integer code by which the
-    open batch for an operation is looked up.
+    """Decides which sets of owners share a *batch*: the reads or writes that a coordinator sends and counts together.
 
-    Sets with the same bits share their batches. An entry is computed when it is first asked for.
+    A coordinator looks up the batch for an operation by an integer code. This dictionary maps the number of a set of owners
+    to that set's *bits* of the code. Sets with the same bits share their batches. An entry is computed when it is first asked
+    for.
     """
 
     __slots__ = ("_doubtful", "_epoch", "_numbers", "_peers", "_topology")
@@ -37,7 +38,11 @@ class BatchGroups(dict[int, int]):
         self._numbers: dict[Hashable, int] = {}  # they stay, so that no open batch gets another meaning
 
     def present(self, owner_set: int) -> int:
-        """Returns the bits for a set of owners, after dropping all entries if the topology or the members' health has changed."""
+        """Returns the up-to-date bits for the set of owners with this number.
+
+        It first clears the dictionary if the topology has changed, or if the set of unavailable members has changed. A member
+        is unavailable if it is down, or if its send queue is full.
+        """
         # hot path
         doubtful = self._peers.doubtful(self._topology.members)
         if self._epoch != self._topology.epoch or doubtful != self._doubtful:

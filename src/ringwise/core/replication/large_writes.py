@@ -35,7 +35,9 @@ def _indexed(chunk: Chunk) -> Chunk:
 
 
 class LargeWrites(NodeProtocol):
-    """Delays the writes that bring whole large collections to this owner, until a worker thread has indexed these."""
+    """Delays the writes that bring whole large collections to this owner, until a worker thread has built the collections'
+    indexes. A write comes as a *chunk*, a list of records with their keys.
+    """
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -43,9 +45,11 @@ class LargeWrites(NodeProtocol):
         self._unindexed: deque[tuple[_Waiting, list[Callable[[], None]]]] = deque()  # A worker has the first one.
 
     def take(self, chunk: Chunk, store: Callable[[Chunk], None]) -> bool:
-        """Delays a write if it has large collections, or shares a key with a delayed write. Returns whether it has done so.
+        """Delays a write if it has large collections, or shares a key with a delayed write. Returns whether the write is
+        delayed.
 
-        If so, `store` is called later with the indexed chunk. Otherwise the caller stores the chunk itself.
+        For a delayed write, `store` is called later with the chunk, whose collections then have their indexes. Otherwise the
+        caller stores the chunk itself.
         """
         for each in self.waiting:
             if each.sent == chunk:
@@ -68,7 +72,11 @@ class LargeWrites(NodeProtocol):
         self._store.compute(partial(_indexed, write.sent), self._made)
 
     def _made(self, chunk: Chunk | BaseException) -> None:
-        """Takes the worker's result, starts the next indexing, and stores the writes that no longer have to wait."""
+        """Receives a chunk whose indexes the worker thread has built, or the exception with which the worker has failed.
+
+        It gives the worker the next chunk to index, and stores the delayed writes that no longer have to wait. After an
+        exception, the failed write is discarded.
+        """
         write, ends = self._unindexed.popleft()
         if self._unindexed:
             self._index_next()

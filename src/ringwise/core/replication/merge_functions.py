@@ -37,7 +37,9 @@ State: TypeAlias = tuple[bytes, bytes]  # the row key, and the checksum of the r
 
 
 class Merger(Protocol):
-    """Runs merge functions outside the event loop."""
+    """Runs merge functions outside the event loop. A *merge function* is supplied by the user, and makes one value out of the
+    concurrent values (siblings) of a key.
+    """
 
     @property
     def names(self) -> Sequence[str]:
@@ -47,7 +49,8 @@ class Merger(Protocol):
     def run(self, name: str, values: Sequence[bytes], done: Callable[[Outcome], None]) -> None:
         """Runs the merge function `name` on the values of siblings.
 
-        Calls `done` once, in this turn or a later one, with the merged value (bytes) or the reason for a failure (str).
+        Calls `done` once, with the merged value (bytes) or the reason for a failure (str). The call may come before this
+        method returns, or later.
         """
         ...
 
@@ -62,7 +65,11 @@ class NoMerger:
 
 
 class MergeFunctions(NodeProtocol):
-    """Reads keys in buckets with a merge function, merges their siblings by that function, and writes the result back."""
+    """Reads keys in buckets that have a *merge function*: a function of the user that makes one value out of a key's
+    concurrent values (siblings). It merges the siblings by that function, and writes the result back.
+
+    A *sink* is the object that receives the outcome of a read.
+    """
 
     def __init__(self, shared: SharedState, reads: ReadCoordinator, writes: WriteCoordinator, merger: Merger) -> None:
         super().__init__(shared)
@@ -77,7 +84,9 @@ class MergeFunctions(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether no merge function is running, whose result would be written. Tombstone collection needs that (V8)."""
+        """Returns whether no merge function is running. Tombstone collection waits for that, because a running function still
+        leads to a write, which could bring a deleted key back (V8).
+        """
         return not self._running
 
     def get(self, key: bytes, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
@@ -149,7 +158,9 @@ class MergeFunctions(NodeProtocol):
 
 @dataclass(eq=False, slots=True)
 class _Read(Sink):
-    """The sink of one read in a bucket with a merge function. It hands the record to `MergeFunctions.merge`."""
+    """Receives the record of one read in a bucket whose siblings are merged by a function of the user. It hands the record to
+    `MergeFunctions.merge`, before the client gets an answer.
+    """
 
     _functions: MergeFunctions
     key: bytes
@@ -165,7 +176,7 @@ class _Read(Sink):
         self._sink.reads_at_length(self._index)
 
     def show(self, record: bytes) -> None:
-        """Gives the record to the client's sink, without a further merge."""
+        """Answers the client's read with this record, without a further merge."""
         self._sink.found(self._index, record)
 
     def fallback_counted(self, index: int) -> None:
@@ -180,7 +191,9 @@ class _Read(Sink):
 
 @dataclass(eq=False, slots=True)
 class _MergedWrite(Sink):
-    """The sink of a merged value: it answers all readers of the siblings."""
+    """Receives the outcome of the write that replaces a key's siblings by their merged value. It answers all reads that have
+    waited for the merge.
+    """
 
     _reads: list[_Read]
     _siblings: bytes

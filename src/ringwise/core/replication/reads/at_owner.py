@@ -32,7 +32,9 @@ class Query(Step):
     """A read command of another node's client, which this owner runs on its own copy (server/execute/queries.py)."""
 
     def begin(self, key: bytes, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
-        """Reads the key at the given level and runs the command. The sink's `replied` gets the encoded reply."""
+        """Reads the key at the given consistency level, and runs the command on it. The encoded reply goes to `sink.replied`,
+        together with `index`.
+        """
         raise NotImplementedError
 
 
@@ -91,10 +93,12 @@ class _Asked(Sink):
 
 
 class ReadsAtOwner(NodeProtocol):
-    """Sends reads of large collections that this node lacks to an owner, as *queries*, so that no collection is fetched.
+    """Sends reads of large collections that this node lacks to an owner, as *queries*, so that no collection has to be
+    fetched.
 
-    The *outline* of a collection is its type, expiry and context without the members, which is enough for commands such as
-    EXISTS.
+    The *outline* of a collection is its type, expiry and causal context without the members, which is enough for commands
+    such as EXISTS. A *sink* is the object that receives the outcome of a read. Several *readers*, each with its own sink, may
+    share one read of a key.
     """
 
     def __init__(self, shared: SharedState, forwarding: Forwarding) -> None:
@@ -105,10 +109,12 @@ class ReadsAtOwner(NodeProtocol):
         self._deadlines = self._timers.watch(self.open, HEDGES * self._config.hedge_ms, self._check)
 
     def take_over(self, batch: ReadBatch, position: int) -> bool:
-        """Removes from a read the readers that do not need the members of its large collection. Returns whether none is left.
+        """Takes over those readers of the read at index `position` in `batch` that can do without a local copy of the large
+        collection. Returns True if no reader remains with the read.
 
-        A reader that needs only the outline gets it from an owner. The others fail with NotHere, and send their command to an
-        owner.
+        A reader that needs only the outline gets it from an owner. A reader whose command can run on an owner fails with
+        NotHere, which makes it send the command there. A reader that needs the members on this node remains. All readers
+        remain if no owner is up.
         """
         level = batch.level
         bucket = batch.bucket
@@ -135,9 +141,9 @@ class ReadsAtOwner(NodeProtocol):
     def ask(
         self, key: bytes, command: Sequence[bytes | int], level: Level, sink: Sink, index: int, bucket: Bucket
     ) -> None:
-        """Sends a read command to an owner of the key, and gives its reply to the sink's `replied`.
+        """Sends a read command to an owner of the key, and passes the command's reply to `sink.replied`.
 
-        With an empty `command`, the sink's `found` gets the outline of the key.
+        If `command` is empty, it asks for the key's outline instead, and passes the outline to `sink.found`.
         """
         arguments = [int(level.repair), *command]  # the name of a level with numbers does not tell that
         operation = ForwardedUpdate(key, level.name.encode(), QUERY, arguments, bucket=bucket.number)
@@ -174,9 +180,11 @@ class ReadsAtOwner(NodeProtocol):
         return bool(owners)
 
     def _check(self, asked: _Asked) -> float:
-        """Asks the next owner if the last one has been silent for too long. Returns the time of the next check.
+        """Sends a query to one more owner if the owner that was asked last has been silent for too long. Returns the time of
+        the next check.
 
-        An owner that is only busy does not count as silent: it sends other frames, or announces a long step in the slot (B6).
+        An owner does not count as silent while other messages arrive from it. Nor does it count as silent if it has announced
+        a long-running command in the key's slot (B6).
         """
         now_ms = self._now.now_ms
         patience_ms = HEDGES * self._hedge_ms(asked.tried)

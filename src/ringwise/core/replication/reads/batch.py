@@ -42,9 +42,11 @@ class ReadRequest(BatchRequest["ReadBatch"]):
 
 
 class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
-    """The reads of one turn with the same bucket and consistency level, which are sent and counted together.
+    """The reads with the same bucket and consistency level that begin in one iteration of the event loop. They are sent and
+    counted together.
 
-    A read is identified by its *position* in the lists. `records` are this node's own, and b"" where it has none.
+    A read is identified by its *position*, its index in the batch's lists. Several *readers*, such as clients' commands, may
+    share one read. `records` has this node's own record for each read, or b"" if it has none.
     """
 
     owned: bool  # whether this node is one of the serving owners, so that its own records count
@@ -74,7 +76,9 @@ class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
 
     @property
     def repair(self) -> bool:
-        """Returns whether the level delays an answer until enough owners have stored the merged record (R3)."""
+        """Returns whether the consistency level makes a read wait for its read repair: the reader gets its answer only after
+        enough owners have stored the merged record (R3).
+        """
         return self.level is not None and self.level.repair
 
     def lacking_copy(self, position: int) -> Sequence[NodeId]:
@@ -84,10 +88,12 @@ class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
     def join(
         self, row_key: bytes, local_record: bytes, about: About | None, sink: Sink, index: int, raw: bool = False
     ) -> bool:
-        """Adds a reader to this batch's earlier read of the same key, so that both share one read (B5).
+        """Adds a reader to this batch's earlier read of the same key, so that both share one read (B5). Returns whether it
+        has done so.
 
-        Returns False if there is no such read, if this node's record has changed since, or if the readers need different
-        things.
+        Returns False if there is no such read, or if this node's record has changed since that read began. It also returns
+        False if the two readers cannot use the same answer. That is so if they differ in `raw`, or if this node is no owner
+        and only one of them needs all members of a collection.
         """
         for position in range(self._indexed_rows, len(self.row_keys)):
             self._positions[self.row_keys[position]] = position

@@ -125,7 +125,10 @@ class Explanations(NodeProtocol):
 
 
 def _copy_in(question: Question[ReadReply]) -> Copy:
-    """Returns the copy that a node has reported in its reply. If the question has ended without a reply, its state is DOWN."""
+    """Returns a node's copy of a key, as RW.EXPLAIN shows it, from the node's reply to the read request `question`.
+
+    If the request has ended without a reply, the returned copy has the state DOWN.
+    """
     if (reply := question.reply) is None:
         return Copy(question.peer, DOWN, b"")
     record = reply.differing[0][1] if reply.differing else b""

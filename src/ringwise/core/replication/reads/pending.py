@@ -45,14 +45,19 @@ class _TriesAgain(FanOut):
 
 
 def waits_for_transactions(level: Level, replicas: Replicas) -> bool:
-    """Returns whether the level reads a majority of all owners. `replicas` are those in its scope."""
+    """Returns whether a read at this consistency level has to wait for unfinished transactions on its key. It has to if it
+    reads a majority of all the key's owners, in all data centres.
+
+    `replicas` has the owners whose answers count at this level.
+    """
     return not replicas.distant and replicas.needed(level.r) >= replicas.needed(MAJORITY)
 
 
 class PendingReads:
     """Makes a majority read wait for a transaction that has pending changes on its key, and then begins the read again.
 
-    The argument `get` is `ReadCoordinator.get`.
+    Changes are *pending* if the owners have them, but do not know yet whether the transaction commits. Several *readers*,
+    such as clients' commands, may share one read. The constructor's argument `get` is `ReadCoordinator.get`.
     """
 
     def __init__(self, shared: SharedState, steps: ByConsensus, get: Callable[..., None]) -> None:
@@ -64,10 +69,12 @@ class PendingReads:
         self._cut_off: tuple[object, bool] = (None, False)
 
     def delays(self, batch: ReadBatch, key: bytes, sink: Sink, index: int, about: About | None) -> bool:
-        """Makes a reader wait for the transaction on its key, and then read again. Returns False if the reader need not wait.
+        """Makes a reader wait for the transaction on its key, and then read again. Returns False, and does nothing, if the
+        reader need not wait.
 
-        A read does not wait if it asks no majority, or has waited before. Nor does it in a grouped bucket, where the reads of
-        clients are steps anyway.
+        A reader need not wait if its read asks no majority, or if it has waited before. Nor need it wait in a *grouped*
+        bucket, where all keys share one lease. Clients' reads run under that lease there, and so come after the transaction
+        anyway.
         """
         level = batch.level
         bucket = batch.bucket
@@ -102,9 +109,9 @@ class PendingReads:
         return True
 
     def take_over(self, batch: ReadBatch, position: int) -> None:
-        """Removes the readers that have to wait from a read, after an owner has reported pending changes on its key.
+        """Handles an owner's report of pending changes on the key of the read at index `position` in `batch`.
 
-        They read again when the transaction has ended.
+        It detaches from that read the readers that have to wait. They read again when the transaction has ended.
         """
         if position in batch.raw or not batch.tally.is_open(position):
             return
@@ -121,9 +128,10 @@ class PendingReads:
         return replicas.is_majority({*filter(self._shared.peers.is_up, replicas.writers)})
 
     def _is_cut_off(self, bucket: Bucket) -> bool:
-        """Returns whether any slot of the bucket has no majority of its owners up.
+        """Returns whether the bucket has any slot in which fewer than a majority of the owners are up.
 
-        All slots count, because a reader is not told which slot has the transaction's decision.
+        The decision to commit a transaction is stored in one slot, and cannot be learned without a majority there. A reader
+        does not know which slot that is, so all slots are checked.
         """
         topology = self._shared.topology
         slots = bucket.slots

@@ -51,11 +51,14 @@ _checksum_of = itemgetter(slice(8))
 
 
 class ReadQuorum(NodeProtocol):
-    """Sends read batches to owners, counts their answers, and answers each read when R copies are known.
+    """Sends batches of reads to the owners, counts their answers, and answers each read when R copies are known.
 
-    A read is identified by its *position* in its batch. For a large value, an owner may answer with a *stub*, which has no
-    data and only says which changes the owner has, or with an *excerpt*, which has only the members that the reader has
-    named.
+    A read is identified by its *position*, its index in its batch. Several *readers*, such as clients' commands, may share
+    one read. A *fallback node* answers in the place of an owner that is down, as in Dynamo's sloppy quorum.
+
+    For a large value, an owner may answer with a *stub*, which has no data and only says which changes the owner has. It may
+    also answer with an *excerpt*, which has only the members that the readers have named. This node may then have to *fetch*
+    the rest from that owner.
     """
 
     def __init__(
@@ -83,7 +86,9 @@ class ReadQuorum(NodeProtocol):
     # -- asking
 
     def send(self, batch: ReadBatch) -> None:
-        """Begins a read batch: counts this node's own records, and sends their digests to as many other owners as it needs."""
+        """Begins the reads of a batch. If this node has copies of the keys, it counts them as answers. It then asks as many
+        other owners as the reads still need, and sends them the digests of its own records.
+        """
         # hot path
         batch.counter = self
         batch.begin(self._peers, self._topology, self._now.now_ms, reading=True)
@@ -143,9 +148,11 @@ class ReadQuorum(NodeProtocol):
         return others
 
     def _by_distance(self, batch: ReadBatch) -> dict[NodeId, list[int]]:
-        """Chooses the nearest owners for each read, and returns the positions to ask each owner for.
+        """Chooses the nearest owners for each read. Returns a dictionary that maps each chosen owner to the positions of the
+        reads to send it.
 
-        Among equally near owners, it prefers those that get a request anyway.
+        Among equally near owners, it prefers those that were already chosen for other reads, so that fewer requests are
+        needed.
         """
         # hot path
         distances = self._topology.distances
@@ -163,10 +170,12 @@ class ReadQuorum(NodeProtocol):
         return chosen
 
     def _spread(self, batch: ReadBatch) -> dict[NodeId, list[int]]:
-        """Chooses owners for each read, and returns the positions to ask each owner for.
+        """Chooses owners for each read, regardless of distance. Returns a dictionary that maps each chosen owner to the
+        positions of the reads to send it.
 
-        Any owner will do, so it prefers those that get a request anyway. The reads in `batch.raw` keep their fixed order of
-        owners.
+        It prefers owners that were already chosen for other reads, so that fewer requests are needed. The exception is a
+        batch with reads that bypass consensus (`batch.raw`), such as the read of a read-modify-write. That batch asks the
+        owners in a fixed order, so that it reaches the owners that grant the key's lease.
         """
         # hot path
         me = self._peers.me
@@ -193,10 +202,12 @@ class ReadQuorum(NodeProtocol):
         return chosen
 
     def _digest(self, batch: ReadBatch, position: int) -> bytes:
-        """Returns the digest of this node's record that is sent with a read. An owner replies with data only if it differs.
+        """Returns the digest of this node's record for the read at this position. The digest is sent with the read, and an
+        owner replies with data only if its own record does not match.
 
-        The digest is mostly the checksum. For a large value it says what this node has, so that the owner sends only the
-        rest. Reads that repair a whole collection compare checksums, so that the copies agree as a whole (R3).
+        The digest is usually the record's checksum. For a large value, the digest instead says which changes this node has,
+        so that the owner sends only the missing ones. A read of a whole collection still uses the checksum if its consistency
+        level waits for read repair, because the copies must then be entirely equal (R3).
         """
         record = batch.records[position]
         names = batch.names(position)
@@ -211,7 +222,9 @@ class ReadQuorum(NodeProtocol):
             return record[:8]
 
     def ask_more(self, batch: ReadBatch, extra: int = 0) -> None:
-        """Asks as many further nodes as each read needs, and `extra` ones. Fails the reads that too few nodes can answer."""
+        """Sends each unfinished read of the batch to as many further nodes as it needs for its quorum, plus `extra` more. A
+        read fails if too few nodes are left to answer it.
+        """
         self._rotation += 1
         chosen: dict[tuple[NodeId, bool], list[int]] = {}
         hopeless: list[int] = []
@@ -240,8 +253,10 @@ class ReadQuorum(NodeProtocol):
             self.ask_more(batch)
 
     def _candidates(self, batch: ReadBatch, replicas: Replicas, asked: Sequence[NodeId]) -> list[NodeId]:
-        """Returns the nodes that may still be asked, the best first: owners that are up, and fallback nodes if these are too
-        few.
+        """Returns the nodes that a read may still ask, the best first, without those in `asked`.
+
+        These are the owners that are up. Fallback nodes follow if too few owners are up, and the consistency level allows a
+        sloppy quorum.
         """
         up = self._peers.up(replicas.serving)
         candidates = [owner for owner in up if owner not in asked]
@@ -289,13 +304,17 @@ class ReadQuorum(NodeProtocol):
     # -- answers
 
     def count_synced(self, batches: list[ReadBatch]) -> None:
-        """Counts this node's own records for these batches, now that the commit log is synced."""
+        """Counts this node's own records as answers for these batches. The batches may show only durable data, so they have
+        waited for the commit log to be synced, which has now happened.
+        """
         for batch in batches:
             batch.end_log_wait()
             self._count(batch, batch.tally.positions)
 
     def give_up_sync(self, batches: list[ReadBatch]) -> None:
-        """Asks other owners in the place of this node, whose commit log has failed and will not be synced (S3)."""
+        """Asks other owners to answer these batches in the place of this node. The batches have waited for this node's commit
+        log to be synced, but the log has failed (S3).
+        """
         for batch in batches:
             batch.end_log_wait()
             self.ask_more(batch)
@@ -333,10 +352,11 @@ class ReadQuorum(NodeProtocol):
         self._receive_records(request, link, message)
 
     def _receive_records(self, request: ReadRequest, link: Link, message: ReadReply) -> None:
-        """Counts a reply whose records need no fetch, and keeps those that differ for the merge.
+        """Counts a node's reply whose records need no fetch. Records that differ from this node's are kept, to be merged when
+        their read has enough answers. The positions in `message` refer to the whole batch.
 
-        For refused reads it asks other nodes, or waits for the peer's newer topology. The positions in `message` are those of
-        the batch.
+        A read that the node has refused goes to other nodes. If the reason is that the two nodes' topologies differ, the read
+        is instead repeated once both have the newer topology.
         """
         # hot path
         batch = request.batch
@@ -371,9 +391,10 @@ class ReadQuorum(NodeProtocol):
             self.ask_more(batch)
 
     def _copies(self, batch: ReadBatch, positions: Sequence[int], differing: dict[int, bytes]) -> list[int]:
-        """Returns those of the positions for which a fallback node has a copy, and adds them to `batch.by_fallback` (R2).
+        """Returns those of the positions for which an answering fallback node has a copy of the key. It also adds them to
+        `batch.by_fallback`, the set of reads for which a fallback node's answer counts (R2).
 
-        `differing` has the node's records that differ from this node's, by position.
+        `differing` has, by position, the fallback node's records that differ from this node's records.
         """
         records = batch.records
         copies = [i for i in positions if _is_copy(differing.get(i, records[i]), records[i])]
@@ -381,14 +402,18 @@ class ReadQuorum(NodeProtocol):
         return copies
 
     def _note_no_copy(self, batch: ReadBatch, node: NodeId, positions: Sequence[int]) -> None:
-        """Notes that a fallback node has no copy for these reads. Its answer counts once an owner has answered, too (R2)."""
+        """Notes that the fallback node `node` has no copy of the keys at these positions. Such an answer tells nothing about
+        a key, so it counts towards the quorum only once an owner has answered too (R2).
+        """
         batch.without_copy = batch.without_copy or {}
         for position in positions:
             batch.without_copy.setdefault(position, []).append(node)
         self._count_beside_owner(batch, positions)
 
     def _count_beside_owner(self, batch: ReadBatch, positions: Sequence[int]) -> None:
-        """Counts the answers of fallback nodes without a copy, for those of these reads that an owner has answered (R2)."""
+        """Counts the earlier answers of fallback nodes that have no copy of the key, for the reads at these positions. Such
+        answers count only together with an owner's answer, so reads that no owner has answered yet are skipped (R2).
+        """
         tally = batch.tally
         by_node: dict[NodeId, list[int]] = {}
         for position in filter(tally.is_open, positions):
@@ -417,11 +442,13 @@ class ReadQuorum(NodeProtocol):
                 self._fetch(request, link, position, reply, batch.records[position])
 
     def _waits_for(self, batch: ReadBatch, position: int, reply: bytes) -> bool:
-        """Returns whether any reader at this position still waits for a large collection to be fetched.
+        """Returns whether any reader at this position still waits for a large collection to be fetched. `reply` is a peer's
+        stub or excerpt of the collection.
 
-        If this node is no owner, or is still copying the collection, it first hands the readers that need no local copy over
-        to an owner (at_owner.py). An owner does so only if the peer's `reply` shows more changes than it has itself.
-        Otherwise two owners that copy from each other could both send their readers away.
+        Before it decides, it may redirect to an owner the readers whose commands can run there (at_owner.py). It does so if
+        this node is no owner. It also does so if this node is an owner that is still copying the collection, and `reply`
+        shows more changes than this node has. Without that last condition, two owners that copy from each other could send
+        their readers back and forth.
         """
         if not batch.tally.is_open(position):
             return False
@@ -436,9 +463,10 @@ class ReadQuorum(NodeProtocol):
         return False
 
     def _long_fetches(self, batch: ReadBatch) -> set[int]:
-        """Returns the positions whose readers need all of a collection that is being fetched. These reads have no deadline.
+        """Returns the positions whose readers need all members of a collection that is being fetched. The caller does not
+        fail these reads at the deadline.
 
-        It also tells their sinks that the read takes long.
+        It also tells these readers that their read takes long, so that later operations on the key need not wait for it.
         """
         positions = set()
         for (position, _), reply in list((batch.fetching or {}).items()):
@@ -469,10 +497,12 @@ class ReadQuorum(NodeProtocol):
     def _fetched(
         self, request: ReadRequest, link: Link, position: int, reply: bytes, tries: int, record: bytes | None
     ) -> None:
-        """Counts a fetched large value as the peer's answer. `record` is None if the fetch has failed.
+        """Counts a fetched large value, `record`, as the peer's answer to the read at this position. `record` is None if the
+        fetch has failed.
 
-        The record may lack changes that the peer had when it answered, if the fetch or its pages were begun for another read.
-        Then it is fetched again, up to `tries` times.
+        `reply` is the stub or excerpt with which the peer answered first. `record` may lack changes that a stub shows,
+        because the read may have shared a fetch that had begun earlier. The value is then fetched again, up to `tries` more
+        times.
         """
         if request not in request.batch.pending or request.batch.id not in self.sent:
             return
@@ -491,7 +521,9 @@ class ReadQuorum(NodeProtocol):
             self._receive_records(request, link, ReadReply(request.id, [position], [(position, record)], []))
 
     def _on_new_machine(self, batch: ReadBatch, positions: Sequence[int], node: NodeId) -> list[int]:
-        """Returns those of the positions for which no node on the machine of `node` has been counted yet (R2)."""
+        """Returns those of the positions for which the answer of `node` may count. It may not count if another node on the
+        same machine has already counted for that read, because a quorum has to span different machines (R2).
+        """
         new: list[int] = []
         for replicas, some in batch.by_set(positions):
             domain = self._fallbacks.failure_domain(replicas)
@@ -561,7 +593,8 @@ class ReadQuorum(NodeProtocol):
         return self._now.now_ms + hedge_ms
 
     def _least_delay_ms(self, batch: ReadBatch) -> float:
-        """Returns the shortest time for which any other owner has left a read unanswered, but at most half of the timeout.
+        """Returns how far the least delayed of the other owners is behind with reads. An owner's delay is the age of the
+        oldest read request that it has not answered. The result is at most half of the request timeout.
 
         The caller waits this much longer before it asks a further owner. If all owners are behind, a further request would be
         no quicker, and would add to their load (B3).
@@ -575,9 +608,10 @@ class ReadQuorum(NodeProtocol):
 
 
 def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, Sequence[int]]]:
-    """Groups the unfinished reads of a batch, so that the reads of a group need the same further requests.
+    """Groups the unfinished reads of a batch, so that all reads of a group have to ask the same further nodes.
 
-    Each group has its replicas, the nodes that were asked, the number of answers that it has or awaits, and its positions.
+    Returns a tuple for each group: the nodes that store the keys, the nodes that were already asked, the number of answers
+    that each read has received or still expects, and the reads' indexes in the batch.
     """
     tally = batch.tally
     own = batch.state is AWAITS_LOG
@@ -602,11 +636,12 @@ def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, 
 
 
 def _is_to_fetch(batch: ReadBatch, position: int, record: bytes) -> bool:
-    """Returns whether an owner's `record` counts as an answer only after this node has fetched the rest of the large value.
+    """Returns whether this node has to fetch more of a large value before an owner's answer, `record`, counts for the read at
+    index `position`.
 
-    That always holds for a stub, which has no data. An excerpt, which has only the requested members, is usually enough. It
-    is not if this node is an owner that is about to change those members. This node then also has to know which versions they
-    have replaced, or a removed member could come back (V3).
+    It always has to if the answer is a *stub*, which has no data. An *excerpt*, which has only the requested members of a
+    collection, is usually enough. The exception is a read by an owner that is about to change those members. That owner also
+    has to know which older versions the members have replaced, or a removed member could come back (V3).
     """
     if is_excerpt(record):
         try:
@@ -617,18 +652,22 @@ def _is_to_fetch(batch: ReadBatch, position: int, record: bytes) -> bool:
 
 
 def _changes_in(record: bytes) -> int:
-    """Returns how many writes a record has seen, as the sum of its version vector. If the record is only a stub, which stands
-    for a large collection, it returns the count of that collection.
+    """Returns how many writes a record includes, which is the sum of the counters in its version vector.
+
+    `record` may be a *stub*, which has no data and stands for a large collection. The result is then the number of writes
+    that this collection includes.
     """
     seen = collection_sync.progress_of(record) if is_stub(record) else versions.seen_dots(record)
     return sum(seen.vector.values())
 
 
 def _is_copy(reply: bytes, local_record: bytes = b"") -> bool:
-    """Returns whether a fallback node's reply shows that it has a copy of the key.
+    """Returns whether `reply` shows that a fallback node, which stands in for an owner that is down, has a full copy of the
+    key.
 
-    It has none if it has nothing, or only the changes since it took the owner's place (V3). A reply with a delta says that it
-    has `local_record`, and more.
+    An empty reply is no copy. Nor is a record that has only the changes that the fallback node has received as a stand-in
+    (V3). A reply may also consist only of the changes on top of `local_record`, this node's own record. The fallback node
+    then has a copy if `local_record` is a full copy.
     """
     record = local_record if deltas.is_delta(reply) else reply
     return bool(record) and not versions.is_partial(record)

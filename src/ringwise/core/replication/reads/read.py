@@ -44,7 +44,12 @@ class Get(Protocol):
 
 
 class ReadCoordinator(NodeProtocol):
-    """Coordinates reads. An owner counts its own record as one answer."""
+    """Coordinates reads: it asks R owners of a key, and merges their records. If this node is an owner, its own record counts
+    as one answer.
+
+    Reads are collected in *batches*, which are *open* until they are sent at the end of the event loop's iteration. A *sink*
+    is the object that receives the outcome of a read.
+    """
 
     def __init__(
         self,
@@ -87,9 +92,10 @@ class ReadCoordinator(NodeProtocol):
     ) -> None:
         """Begins a read of one key, in the default bucket if none is given. The sink gets the merged record of R owners.
 
-        `about` returns the members that the reader needs; the record of a large collection is then complete only for these.
-        If `ordered`, the read waits for the earlier writes of the key that this node has forwarded (B1). If `raw`, the sink
-        gets the record of a linearizable key as the owners have it, without consensus (V10).
+        `about()` returns the members of a collection that the caller needs. The record of a large collection is then complete
+        only for those members. If `ordered` is true, the read waits for the earlier writes of the key that this node has
+        forwarded (B1). If `raw` is true, the sink gets the record of a linearizable key as the owners have it, without
+        consensus (V10).
         """
         # hot path
         bucket = bucket or self._home
@@ -197,9 +203,11 @@ class ReadCoordinator(NodeProtocol):
         return self.open.setdefault(code, batch)
 
     def _with_coordinator(self, batch: ReadBatch, slot: int, level: Level, bucket: Bucket) -> ReadBatch:
-        """Returns a batch that asks the owner which has just coordinated a write of this node's clients in the slot.
+        """Returns the batch to use for a read of this slot, so that the read sees a write which this node has just forwarded
+        to an owner.
 
-        The other owners may still lack that write (R13). Returns `batch` itself if there is no such owner.
+        The returned batch asks the owner that has coordinated the write, because the other owners may still lack the write
+        (R13). Returns `batch` itself if there is no such recent write.
         """
         owner_set = self._owner_set[slot]
         owner = self._forwarding.recent_coordinator(slot, batch.need)
@@ -227,9 +235,9 @@ class ReadCoordinator(NodeProtocol):
                 self.quorum.send(batch)
 
     def fetch_lost(self) -> None:
-        """Begins to read the records that are damaged on this node's disk from the other owners (S4).
+        """Begins to read from the other owners the records that this node has found damaged on its own disk (S4).
 
-        It asks so many owners that at least one of them has each acknowledged write.
+        Each read asks enough owners that every acknowledged write is on at least one of them.
         """
         lost = self._loader.to_fetch
         self._loader.to_fetch = []
@@ -254,10 +262,10 @@ class ReadCoordinator(NodeProtocol):
             self.quorum.send(batch)
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """Begins the unfinished reads again that a new topology concerns (T5). That is safe, because a read has no effect.
+        """Restarts the unfinished reads that a new topology affects (T5). A restart is safe, because a read changes nothing.
 
-        These are the reads of flushed buckets, or all reads if slots have changed owners. The read of a lost record fails
-        instead.
+        All reads are affected if slots have changed owners. Otherwise only the reads in buckets that were emptied or dropped
+        are affected. A read that is to restore a damaged record of this node fails instead of restarting.
         """
         sent = self.quorum.sent
         opened = self.open
@@ -285,5 +293,5 @@ class ReadCoordinator(NodeProtocol):
 
 
 def _meet_each_majority(nodes: PreferenceList, replicas: Replicas) -> bool:
-    """Returns whether every majority of the owners includes at least one of `nodes`."""
+    """Returns whether every majority of the owners in `replicas` includes at least one of `nodes`."""
     return sum(owner not in nodes for owner in replicas.owners) < replicas.needed(MAJORITY)

@@ -64,7 +64,13 @@ class MergedRecord(NamedTuple):
 
 
 class ReadRepair(NodeProtocol):
-    """Merges the records of a read whose owners differ, answers the reader, and has the merged record sent to the owners."""
+    """Merges the records of a read whose owners differ, answers the reader, and has the merged record sent to the owners (the
+    *repair*).
+
+    A read is identified by its *position*, its index in its batch of reads. `others` are the records that other nodes have
+    sent for the read. An *update* is a read-modify-write, such as INCR, which runs under a lease on its key. Large
+    collections are stored in *pages*, which a merge may have to load from the disk.
+    """
 
     def __init__(
         self, shared: SharedState, linearizable: ByConsensus, catch_up: CatchUp, read_again: ReadAgain
@@ -81,7 +87,9 @@ class ReadRepair(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether no merge is under way whose result may still go to the owners. Tombstone collection needs that (V8)."""
+        """Returns whether no merge is under way whose result may still go to the owners. Tombstone collection waits for that,
+        because a late repair could bring a deleted key back (V8).
+        """
         return not self._merging
 
     def answer(self, batch: ReadBatch, position: int) -> None:
@@ -114,9 +122,11 @@ class ReadRepair(NodeProtocol):
             self._answer_with(batch, position, record, others, agree)
 
     def _answer_unconverted(self, batch: ReadBatch, position: int, others: list[bytes]) -> None:
-        """Answers a linearizable read of a key that still has records of release 0.4.0 with their merge (V10).
+        """Answers a linearizable read of a key whose records still have the Paxos format of release 0.4.0. The reader gets
+        the merge of those records (V10).
 
-        Nothing is repaired, because only a step may convert such a record.
+        No repair is sent, because only an operation that the owners agree on by consensus may convert a record to the present
+        format.
         """
         sink = batch.sinks[position]
         index = batch.indexes[position]
@@ -131,9 +141,10 @@ class ReadRepair(NodeProtocol):
     def _merge_later(
         self, batch: ReadBatch, position: int, merge: Callable[[bytes, bytes], bytes], own: bytes, others: list[bytes]
     ) -> None:
-        """Merges records that need pages from the disk, off the event loop, and then answers the read.
+        """Merges this node's record `own` with `others` outside the event loop, because the merge needs pages from the disk.
+        It then answers the read.
 
-        An owner first joins into its own record, one by one, those answers whose join may take long (V4).
+        If this node is an owner, it first merges the records that may take long into its stored record, one at a time (V4).
         """
         slot = batch.slots[position]
         row_key = batch.row_keys[position]
@@ -155,9 +166,10 @@ class ReadRepair(NodeProtocol):
     def _merge_in_worker(
         self, batch: ReadBatch, position: int, merge: Callable[[], bytes], others: list[bytes]
     ) -> None:
-        """Runs `merge` in a worker thread, and answers the read with its result.
+        """Runs `merge` in a worker thread, and answers the read with the merged record.
 
-        Each change that this node has missed may need pages from the disk (B4).
+        The merge would block the event loop, because it may have to load pages from the disk for each change that this node
+        has missed (B4).
         """
         results: list[bytes] = []
 
@@ -174,8 +186,9 @@ class ReadRepair(NodeProtocol):
     def _answer_with(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes], agree: bool) -> None:
         """Answers a read with its merged `record`, and queues a repair if the owners need one (R3).
 
-        At `strong` and `all`, the answer waits for the repair. A key that turns out to be linearizable is read again by
-        consensus. `agree` says that this node has no copy, and that the owners have sent equal records.
+        At the consistency levels `strong` and `all`, the answer waits for the repair. If the key turns out to be
+        linearizable, it is read again by consensus. `agree` is true if this node has no copy and all owners that answered
+        have sent the same record. No repair is usually needed then.
         """
         slot = batch.slots[position]
         row_key = batch.row_keys[position]
@@ -223,11 +236,11 @@ class ReadRepair(NodeProtocol):
                 self.merged.append(MergedRecord(slot, row_key, record, 1, NULL_SINK, 0, names, batch.replicas.scope))
 
     def _show_stored(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes]) -> None:
-        """Answers a read whose merged record enough owners have now stored.
+        """Answers a read after its repair: enough owners have now stored the merged `record`.
 
-        If the newest value is old and an owner has lacked it, an update that is under way may have missed that value, and
-        will overwrite it. In that case the key is read again under its lease, which waits for such updates, and the reader
-        gets that result (R11).
+        The answer is normally `record`. The exception is a record whose newest value was written some time ago, and was still
+        missing on an owner. An update that is under way may have missed that value, and would then overwrite it. So the key
+        is read again under its lease, which waits for the update, and the reader gets that result (R11).
         """
         level = batch.level
         bucket = batch.bucket
@@ -252,18 +265,23 @@ class ReadRepair(NodeProtocol):
         self._linearizable.run(key_of(batch.row_keys[position]), Step(READ_LATEST), level, Then(show, fail), 0, bucket)
 
     def _has_old_news(self, record: bytes, copies: list[bytes]) -> bool:
-        """Returns whether the newest value of `record` is older than half of `update_lag_ms`, and one of the copies lacks it."""
+        """Returns whether the newest value in the merged `record` is old, and is nevertheless missing in one of the owners'
+        `copies`.
+
+        A value is old once half of the setting `update_lag_ms` has passed since it was written. The result is False if the
+        newest version is a tombstone.
+        """
         value = versions.newest(head_of(record)) if is_state(record) else None
         if value is None or value.tombstone or wall_of(self._clock.last - value.stamp) < self._config.update_lag_ms / 2:
             return False
         return any(not each or (is_state(each) and not versions.seen_dots(each).has(*value.dot)) for each in copies)
 
     def _show(self, batch: ReadBatch, position: int, record: bytes) -> None:
-        """Gives the record to the reader, or reads again if this process was paused during the read, because an update may
-        have hidden the record's value meanwhile (R11).
+        """Gives the record to the reader. If this process has stood still during the read, it repeats the read instead,
+        because an update may have overwritten the record's value meanwhile without having seen it (R11).
 
-        An update's own read is never repeated, because its lease protects it from a pause. Nor is the read of a large
-        collection, because only the value of a plain SET can be hidden in this way.
+        The read that an update makes for itself is never repeated, because the update's lease protects it. The read of a
+        large collection is not repeated either, because only the value of a plain SET can be overwritten unseen.
         """
         was_paused = self._now.was_paused_since(batch.started_ms, self._config.update_lag_ms / 2)
         if was_paused and batch.level and position not in batch.raw and not (is_excerpt(record) or as_indexed(record)):
@@ -272,9 +290,12 @@ class ReadRepair(NodeProtocol):
             batch.sinks[position].found(batch.indexes[position], record)
 
     def _is_due(self, batch: ReadBatch, position: int, record: bytes) -> bool:
-        """Returns whether a read at `one` or `quorum` should send its merged record to the owners now.
+        """Returns whether a read that does not wait for its repair, as at the levels `one` and `quorum`, should send a repair
+        now.
 
-        A large value is repaired at most once in REPAIR_MS, so True also starts that pause.
+        No repair is sent if this node has evicted the key during the read, or if `record` has only some members of a
+        collection. A large value is repaired only by an owner that lacked part of it, and at most once in REPAIR_MS. For a
+        large value, a result of True starts that interval.
         """
         had_record = batch.owned and batch.records[position]
         if had_record and self._store.find(batch.slots[position], batch.row_keys[position]) == b"":
@@ -293,7 +314,9 @@ class ReadRepair(NodeProtocol):
         return True
 
     def _keep(self, row_key: bytes, record: bytes) -> None:
-        """Caches a large value of which this node is no owner, so that the next read asks only for its changes."""
+        """Caches a large value of a key that this node does not own, so that the next read has to ask the owners only for the
+        value's changes. Does nothing if the value is small, or too large for the cache.
+        """
         collection = as_indexed(record) or as_large(record)
         if collection is None or collection.encoded_size > REMOTE_BYTES_MAX:  # it would keep pages on the disk
             return
@@ -307,7 +330,10 @@ class ReadRepair(NodeProtocol):
 
 
 def _copies_read(batch: ReadBatch, position: int) -> int:
-    """Returns how many answers have counted for a read, apart from those of fallback nodes that have no copy (R2)."""
+    """Returns how many nodes have answered the read at index `position` in `batch`, and have counted towards its quorum.
+
+    A fallback node, which stands in for an owner that is down, is left out if it has no copy of the key (R2).
+    """
     count = batch.tally.acknowledged(position)
     if batch.without_copy:
         count -= len(batch.tally.answered(position).intersection(batch.lacking_copy(position)))
@@ -315,9 +341,11 @@ def _copies_read(batch: ReadBatch, position: int) -> int:
 
 
 def _confirms(batch: ReadBatch, position: int, others: list[bytes]) -> bool:
-    """Returns whether the answers show that this node's cached copy of a remote collection can go into the merge.
+    """Returns whether this node's cached copy of a collection, whose key it does not own, may be merged with the answers to a
+    read.
 
-    They do if an owner has an equal copy, or has sent only the changes since. Otherwise the cached copy is out of date.
+    `others` has the answers that differ from the cached copy. The copy may be merged if some owner has an equal copy, or has
+    sent only the changes on top of that copy. Otherwise the cached copy is out of date.
     """
     return _copies_read(batch, position) > len(others) or any(map(deltas.is_delta, others))
 
