@@ -125,7 +125,7 @@ class OsDisk:
         sync_descriptor(self._directory)
 
     def overwrite(self, name: str, data: bytes) -> None:
-        """Writes the data durably at the beginning of a file, and keeps the bytes behind them. Creates a missing file."""
+        """Writes `data` durably over the beginning of a file. The rest of the file stays as it is. A missing file is created."""
         try:
             descriptor = os.open(self.path / name, os.O_WRONLY | os.O_CLOEXEC)
         except FileNotFoundError:
@@ -138,13 +138,13 @@ class OsDisk:
     def fingerprint(self, name: str) -> bytes:
         """Returns the file's inode number and time of change (ctime), as text.
 
-        No tool can set this time, so every copy of the file has another fingerprint, even after `cp -a`.
+        No tool can set the ctime, so every copy of the file has a different fingerprint, even after `cp -a`.
         """
         status = (self.path / name).stat()
         return b"%d %d" % (status.st_ino, status.st_ctime_ns)
 
     def free_bytes(self) -> int:
-        """Returns the free space for this process. A file system of unknown size counts as unlimited."""
+        """Returns how many bytes of disk space this process can still use. A file system of unknown size counts as unlimited."""
         return volume.free_bytes(self.path)
 
     def close(self) -> None:
@@ -169,7 +169,7 @@ def sync_descriptor(descriptor: int, *, only_data: bool = False) -> None:
 
 
 def sync_path(path: Path) -> None:
-    """Makes a file durable, or the names in a directory."""
+    """Calls fsync on a file or a directory. That makes the file's content or the directory's entries durable."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         sync_descriptor(descriptor)
@@ -178,7 +178,7 @@ def sync_path(path: Path) -> None:
 
 
 class SyncTimes:
-    """Syncs files in any thread, and notices if that takes more than SLOW_SYNC_S."""
+    """Syncs files in any thread, and notices *slow* syncs, which take more than SLOW_SYNC_S seconds."""
 
     def __init__(self) -> None:
         self._slow_from_s: dict[int, float] = {}  # by descriptor: when its running sync begins to count as slow

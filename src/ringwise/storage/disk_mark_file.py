@@ -20,16 +20,17 @@ _CHECKSUM_BYTES, _HEAD_BYTES = 8, 12
 
 
 class DiskMarkFile:
-    """Stores a data directory's *lineage* in two equal files: its own disk marks, and the last ones of the other members.
+    """Stores the *lineage* of a node's data directory in two equal files.
 
-    A disk mark is a counter that a node saves and tells its peers, so that they can recognize an old copy of its directory
-    (T9).
+    A *disk mark* is a counter value that a node saves and then tells its peers. By it, the peers can recognize a node that
+    restarts from an old copy of its directory (T9). The lineage has the node's own disk marks, and the last disk mark of each
+    peer.
     """
 
     def __init__(self, disk: Disk) -> None:
-        """Reads the lineage from the first intact file. The lineage is empty in a directory that has made no disk mark.
+        """Reads the lineage from the first intact one of the two files. If neither file exists, the lineage is empty.
 
-        Raises DataLost if files exist, but none is intact.
+        Raises DataLost if a file exists, but no file is intact.
         """
         self._disk = disk
         present = [name for name in FILES if name in disk.names()]

@@ -33,7 +33,9 @@ class Worker(Protocol):
 
 
 class FlushWriter(Protocol):
-    """Writes one flush to an engine. `add` runs on the event loop, in slices, and `finish` in a worker. Both raise
+    """Writes one flush of the memtable to a storage engine.
+
+    The event loop calls `add` many times with a few rows each, and then a worker thread calls `finish`. Both methods raise
     FlushFailed.
     """
 
@@ -41,16 +43,18 @@ class FlushWriter(Protocol):
         """Adds (storage key, record) pairs to the flush. The keys must ascend over all calls. The record b"" removes its key."""
 
     def replacement(self) -> FlushWriter | None:
-        """Returns another writer if `finish` would hold up the event loop, as the disk is now. Raises FlushFailed.
+        """Returns a different kind of writer if the disk is now so slow that this writer's `finish` would block the event
+        loop. Otherwise returns None.
 
-        A worker calls it before `finish`. The caller then aborts this writer, and adds all records to the other one.
+        A worker thread calls this method before `finish`. If it gets a new writer, the caller aborts this writer, and adds
+        all records again to the new one. Raises FlushFailed.
         """
 
     def finish(self, position: int, stamp: int) -> None:
-        """Makes all added records durable in one atomic step, together with the log position and the greatest timestamp so
-        far.
+        """Makes all added records durable atomically, together with `position` and `stamp`.
 
-        Reads may see the records before this method returns, and also after it has failed.
+        `position` is the offset in the commit log below which the engine now has every write. `stamp` is the greatest
+        timestamp that the store has seen. Reads may see the records before this method returns, and also after it has failed.
         """
 
     def abort(self) -> None:
@@ -60,9 +64,9 @@ class FlushWriter(Protocol):
 class Engine(Protocol):
     """An ordered, persistent map from storage key to record, to which only flushes of the memtable add rows.
 
-    A row key is a client's key behind the prefix of its bucket, and a storage key adds the slot and a hash. Large collections
-    are stored as a *head* row and further rows, their *pages*. The *summaries* are the Merkle trees, the counts and the
-    expiry index.
+    A *row key* is a client's key behind the prefix of its bucket. A *storage key* adds the hash slot and a hash of the
+    client's key. A large collection is stored as a *head* row and further rows, its *pages*. The *summaries* are the Merkle
+    trees, the key counts and the expiry index. A *worker* is a thread beside the event loop.
     """
 
     @property
@@ -82,27 +86,28 @@ class Engine(Protocol):
         """Returns the damage that reads, flushes and compactions have found in the engine's files."""
 
     def salvage(self) -> None:
-        """Removes the damaged files, and records the ranges of keys that cannot be read from them as lost, in one durable
-        step.
+        """Removes the damaged files, and keeps their readable rows. The key ranges that cannot be read are recorded as lost.
 
-        It is called in a worker, while no flush runs. Raises FlushFailed.
+        All of that becomes durable atomically. The method is called in a worker, while no flush runs. Raises FlushFailed.
         """
 
     @property
     def pages(self) -> PageReader:
-        """Returns the reader for the pages of large collections. Pages are stored as rows, but `rows` leaves them out."""
+        """Returns the reader for the pages of large collections. Pages are stored as rows, but the method `rows` does not
+        list them.
+        """
 
     def unfinished(self) -> Iterable[tuple[bytes, bytes]]:
         """Returns the (storage key, record) pairs of a flush that a crash has left half applied.
 
-        These rows are durable, but reads may not find them. So a start has to flush them again.
+        These rows are durable in a journal file, but reads may not find them. So a starting node has to flush them again.
         """
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes]:
         """Returns the records in the order of the keys, with b"" for an absent key.
 
-        If the records are large, the list may cover only the first keys; `read_each` reads on. It is called in a worker.
-        Raises ReadFailed.
+        If the records are large, the list may cover only the first keys, and the caller has to ask again for the rest. The
+        function `read_each` does that. This method is called in a worker. Raises ReadFailed.
         """
 
     def get_now(self, key: bytes) -> bytes | None:
@@ -115,7 +120,9 @@ class Engine(Protocol):
         """Returns whether a record of this slot may take megabytes."""
 
     def take_memory(self, spare_bytes: int) -> int:
-        """Offers the engine spare memory for its filters and indexes. Returns how many of the bytes it uses from now on."""
+        """Offers the engine `spare_bytes` of extra memory for its Bloom filters and indexes. Returns how many of these bytes
+        the engine uses from now on.
+        """
 
     def flush(self) -> FlushWriter:
         """Begins a flush, and returns its writer. Only one flush runs at a time. Raises FlushFailed."""
@@ -139,7 +146,8 @@ class Engine(Protocol):
     def summaries(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Returns up to `limit` (key, value) pairs of the stored summaries with start <= key < end, in ascending order.
 
-        Their keys begin with SUMMARY_KEYS. A flush adds these rows as it adds records, but no other method returns them.
+        The keys of summaries begin with SUMMARY_KEYS. A flush writes these pairs together with the records, but only this
+        method returns them.
         """
 
     def rows(
@@ -151,32 +159,34 @@ class Engine(Protocol):
         wanted: bytes = b"",
         page: RecordPage | None = None,
     ) -> tuple[list[tuple[int, bytes]], int]:
-        """Lists about `limit` rows whose scan positions are in start <= position < end.
+        """Lists about `limit` rows whose scan positions are in start <= position < end. A row's *scan position* is a number
+        that is made of its slot and its key's hash.
 
         Returns the (position, row key) pairs in ascending order, and the position below which the list is complete. Rows with
         equal positions are never divided between two calls.
 
         `live` has the prefixes of the buckets to list. `wanted` has a byte for each slot, which is 1 if the slot is to be
-        listed; b"" means all slots. If `page` is given, it gets the records of the rows, and limits the list by their size.
-        It is called in a worker. Raises ReadFailed.
+        listed; b"" means all slots. `page` is an optional collector that gets the records of the listed rows. With it, the
+        list also ends when the records reach a size limit. The method is called in a worker. Raises ReadFailed.
         """
 
     def read_run(self, wanted: WantedRows, start: bytes) -> tuple[Pairs, bytes]:
-        """Returns the next wanted (storage key, record) pairs from the key `start` on, and the key at which to continue.
+        """Reads the next rows that `wanted` selects, from the storage key `start` on. Returns a short sorted list of (storage
+        key, record) pairs, and the key at which to continue.
 
-        The records are returned as they are stored, and one that cannot be read may be b"". Pages of collections are left
-        out. It is called in a worker. Raises ReadFailed.
+        The records are not decoded or checked, and an unreadable record may be b"". Pages of collections are left out. The
+        method is called in a worker. Raises ReadFailed.
         """
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int, slots: bytes = b"") -> int:
-        """Deletes the rows of some buckets from the slots first <= slot < end. Returns how many ranges of keys may have had
-        rows.
+        """Deletes the rows of some buckets from the slots first <= slot < end. Returns the number of key ranges in which rows
+        may have been deleted.
 
-        `void` has ascending ranges (low, high), and a row is deleted if low <= its bucket prefix < high. A crash before the
-        next `reclaim` may bring the rows back.
+        `void` selects the buckets: it has ascending pairs (low, high), and a row is deleted if low <= its bucket prefix <
+        high. `slots` has a byte for each slot, which is 1 if rows are to be deleted there; b"" means all slots.
 
-        `slots` has a byte for each slot, which is 1 if rows are to be deleted there; b"" means all slots. The chosen slots
-        may get new rows after the next `reclaim`. It is called in a worker, while other rows are read and flushed.
+        Until the next call of `reclaim`, a crash may bring the rows back. Only after that call may the slots that `slots`
+        selects get new rows. The method is called in a worker, while other rows are read and flushed.
         """
 
     def reclaim(self, first: int = 0, end: int = ALL_SLOTS) -> None:
@@ -193,8 +203,8 @@ class Engine(Protocol):
 def read_each(engine: Engine, keys: Sequence[bytes], at_once: int = 32) -> Iterator[bytes | None]:
     """Yields the record of each key in order: b"" for an absent key, and None for a key that cannot be read.
 
-    The head of a paged collection is yielded as a decoded collection. The function reads at most `at_once` keys in one call,
-    and the engine reads fewer if their records are large.
+    A large collection that is stored in several rows is yielded as a decoded object. The function asks the engine for at most
+    `at_once` keys at a time.
     """
     at = 0
     while group := keys[at : at + at_once]:

@@ -83,11 +83,11 @@ class WritingEnded(StorageError, LogFailed):
 
 
 class FlushFailed(StorageError):
-    """The engine could not write an SSTable: the disk is full or broken, or too many files are open."""
+    """A storage engine could not write its files, for example because the disk is full or broken, or too many files are open."""
 
     @property
     def is_damage(self) -> bool:
-        """Returns whether RocksDB or LMDB has met a damaged block, so that another try would fail, too."""
+        """Returns whether the cause is a damaged block in RocksDB or LMDB. In that case, repeating the write would fail, too."""
         return any(word in str(self) for word in ("Corruption", "MDB_CORRUPTED", "MDB_PAGE_NOTFOUND"))
 
 

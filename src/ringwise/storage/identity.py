@@ -67,9 +67,11 @@ class Summary(NamedTuple):
 
 
 def summary_of(directory: Path) -> Summary:
-    """Returns the name and the membership of the node that owns the directory, even while that node runs.
+    """Returns the name of the node that owns the data directory, and whether that node is a present or a former member of a
+    cluster.
 
-    If the directory has no readable identity, the name is empty and both flags are False.
+    It works even while the node runs. If the directory has no readable identity file, the name is empty, and `is_member` and
+    `is_former` are False.
     """
     try:
         content = msgspec.json.decode((directory / _FILE).read_bytes(), type=_Content)
@@ -79,9 +81,13 @@ def summary_of(directory: Path) -> Summary:
 
 
 class Identity:
-    """The stored identity of the node that owns a data directory.
+    """The identity of the node that owns a data directory, as the directory's identity file stores it.
 
-    Call `begin` before the first write of a run, and `stopped` after its last sync.
+    The file also has the node's *incarnation*: a random number that is part of the id of each write. The node draws a new
+    incarnation whenever it may have lost writes, so that no new write gets the id of a lost one. A *position* is a byte
+    offset in the commit log.
+
+    Call `begin` before the process's first write, and `stopped` after its last sync.
     """
 
     def __init__(self, disk: Disk, content: _Content) -> None:
@@ -113,13 +119,15 @@ class Identity:
     def check_log(self) -> None:
         """Raises LogMissing if the node has run before, and the newest files of its commit log are missing.
 
-        Call it before the log is opened, because that creates new files.
+        Call it before the log is opened, because opening the log creates new files.
         """
         if self._content.incarnation:
             check_segments(self._disk)
 
     def check_log_end(self, log_end: int) -> None:
-        """Raises LogMissing if the log is shorter than at the last start or clean stop."""
+        """Raises LogMissing if the commit log, which now ends at `log_end`, is shorter than at the node's last start or clean
+        stop.
+        """
         content = self._content
         if content.clean is not None and log_end < content.clean:
             raise LogMissing(f"the commit log ends at position {log_end}; at the last stop that was {content.clean}")
@@ -127,12 +135,11 @@ class Identity:
             raise LogMissing(f"the commit log ends at position {log_end}; at the last start that was {content.durable}")
 
     def begin(self, log_end: int, rng_bytes: Callable[[int], bytes]) -> bool:
-        """Records that the node starts with a commit log that ends at `log_end`. Returns whether it is certain that no write
-        was lost since the last run.
+        """Records that the node starts with a commit log that ends at `log_end`. Returns whether the node has certainly lost
+        no write.
 
-        That is certain only after a clean stop at this very position, in a directory that is no copy. Otherwise the node
-        draws a new incarnation, which is part of the ids (dots) of its writes, so that no new write gets the id of a lost
-        one. Raises LogMissing if the log has become shorter.
+        That is certain only if the node has stopped cleanly with its log at `log_end`, and the directory is not a copy.
+        Otherwise the method draws a new incarnation. Raises LogMissing if the log has become shorter.
         """
         content = self._content
         self.check_log_end(log_end)
@@ -146,22 +153,26 @@ class Identity:
         return complete
 
     def forget_log(self) -> None:
-        """Forgets how long the commit log was, so that the next start accepts a shorter log, and draws a new incarnation (T8)."""
+        """Forgets how long the commit log was. The node's next start then accepts a shorter log, and draws a new incarnation
+        (T8).
+        """
         self._content.clean = None
         self._content.durable = 0
         self.save()
 
     def forget_stop(self) -> None:
-        """Invalidates the note of a clean stop, so that the next start draws a new incarnation.
+        """Makes the node's last stop count as unclean, so that its next start draws a new incarnation.
 
-        This is needed if the directory was set back to an earlier state, because later runs may have issued dots that it
-        lacks.
+        Call it if the directory was set back to an earlier state. The node may have made writes after that state, and must
+        not use their ids again.
         """
         if _ORIGINAL in self._disk.names():
             self._disk.replace(_ORIGINAL, b"")
 
     def joined(self, cluster: bytes, name: str) -> None:
-        """Stores the node's cluster and its name there. The directory can never belong to another cluster."""
+        """Stores the id of the node's cluster, and the node's name in that cluster. The directory can never belong to another
+        cluster afterwards.
+        """
         assert self.cluster in (b"", cluster)
         self._content.cluster = cluster.hex()
         self._content.name = name
@@ -173,7 +184,10 @@ class Identity:
         self.save()
 
     def stopped(self, log_end: int, next_epoch: int) -> None:
-        """Stores the note of a clean stop: the log is durable up to `log_end`, and no write follows."""
+        """Records that the node stops cleanly: the commit log is durable up to `log_end`, and no write follows.
+
+        `next_epoch` is a counter in the ids of the node's writes. The next start continues with that value.
+        """
         self._content.clean = log_end
         self._content.next_epoch = next_epoch
         self.save()
@@ -183,26 +197,29 @@ class Identity:
         self._disk.replace(_FILE, with_checksum(msgspec.json.encode(self._content)))
 
     def _is_original(self) -> bool:
-        """Returns whether the identity file is the very file that the last clean stop wrote, and not a copy.
+        """Returns whether the identity file is the very file that the node's last clean stop wrote, and not a copy.
 
-        A restored copy lacks the dots of later runs, although its log is whole.
+        A directory that was restored from a copy may lack later writes, although its commit log looks complete.
         """
         return _ORIGINAL in self._disk.names() and self._disk.read(_ORIGINAL) == self._disk.fingerprint(_FILE)
 
 
 def with_checksum(fields: bytes) -> bytes:
-    """Returns the encoded JSON object with its checksum added as the last field.
+    """Returns the encoded JSON object `fields` with a checksum added as the last field.
 
-    Without the checksum, a flipped bit could give the directory the identity of another node.
+    The object is the content of a node's identity file. Without the checksum, a flipped bit could turn it into the identity
+    of another node.
     """
     return fields[:-1] + _CHECKSUM % xxh3_64_hexdigest(fields).encode()
 
 
 def open_identity(disk: Disk, name: str, rng_bytes: Callable[[int], bytes]) -> Identity:
-    """Returns the identity of the directory. An empty directory gets a new identity, which is saved.
+    """Returns the identity of the node that owns the data directory `disk`. An empty directory gets a new identity, which is
+    saved.
 
-    Raises ForeignDirectory if the directory belongs to another program, or to a node with another name than a `name` that is
-    not empty. Raises DataLost if the identity is damaged or missing, and UnknownFormat if it has another format.
+    `name` is the name that the node is expected to have; "" accepts any name. Raises ForeignDirectory if the node has a
+    different name, or if the directory belongs to another program. Raises DataLost if the identity file is damaged or
+    missing. Raises UnknownFormat if the file has the format of another release.
     """
     names = disk.names()
     if _FILE not in names:
@@ -219,10 +236,11 @@ def open_identity(disk: Disk, name: str, rng_bytes: Callable[[int], bytes]) -> I
 
 
 def read_identity(disk: Disk, name: str = "") -> Identity:
-    """Returns the stored identity of the directory, and writes nothing.
+    """Returns the stored identity of the node that owns the data directory `disk`, and writes nothing.
 
-    Raises OSError if there is no identity, DataLost if it is damaged, and UnknownFormat if it has another format. Raises
-    ForeignDirectory if the file is from another program, or if `name` is given and the node has another name.
+    `name` is the name that the node is expected to have; "" accepts any name. Raises ForeignDirectory if the node has a
+    different name, or if the identity file is from another program. Raises OSError if the file is missing, DataLost if it is
+    damaged, and UnknownFormat if it has the format of another release.
     """
     data = disk.read(_FILE)
     try:

@@ -32,11 +32,13 @@ T = TypeVar("T")
 
 
 def shorten_log(disk: OsDisk, open_engine: Callable[[], Engines], writes_pages: bool) -> None:
-    """Flushes the older segments of the commit log to the engine one at a time, and removes each. It does so before the store
-    opens, and only if the log takes more than UNFLUSHED_ROOM_SHARE of the free disk space.
+    """Writes the older files of the commit log into the storage engine one at a time, and removes each file afterwards.
 
-    The last two files of the log stay. Raises FlushFailed if a segment cannot be flushed, and any error that opening a store
-    can raise. No write is lost in either case.
+    Call it before the store opens. It acts only if the log is larger than the fraction UNFLUSHED_ROOM_SHARE of the free disk
+    space, because flushing such a log at once could fill the disk. The last two files of the log stay.
+
+    Raises FlushFailed if the engine cannot be written, and any error that opening a store can raise. No write is lost in
+    either case.
     """
     names = segments_of(disk)
     sizes = [(disk.path / name).stat().st_size for name in names]
@@ -56,9 +58,10 @@ def shorten_log(disk: OsDisk, open_engine: Callable[[], Engines], writes_pages: 
 
 
 def flush_segment(disk: Disk, name: str, end: int, engine: Engine, writes_pages: bool) -> None:
-    """Replays one segment of the commit log, and flushes it to the engine. `end` is the position at which the segment ends.
+    """Replays the commit log's file `name`, and flushes the replayed writes to the storage engine. Raises FlushFailed.
 
-    It changes no file of the log. Raises FlushFailed.
+    `end` is the offset in the whole log at which this file ends. With `writes_pages`, large collections are stored in pieces.
+    No file of the log is changed.
     """
     worker = _Jobs()
     results = list[object]()

@@ -23,10 +23,12 @@ class Keep(NamedTuple):
 
 
 def outdated(backups: Iterable[SavedBackup], newest: str, keep: Keep) -> list[SavedBackup]:
-    """Returns the backups that `keep` does not keep, the oldest first.
+    """Returns the backups that are too old for the retention rule `keep`, the oldest first. Incomplete backups are counted
+    separately, so they never displace complete ones.
 
-    `newest` names the backup that was just made. Backups with later names stay, and do not count toward `keep`. They either
-    ran at the same time, or some clock is wrong. If this machine's clock is behind, they may really be the newest backups.
+    `newest` names the backup that was just made. A name begins with the backup's time. Backups with later names stay, and do
+    not count toward `keep`. Such a backup either ran at the same time, or some clock is wrong. If this machine's clock is
+    behind, such a backup may really be the newest.
     """
     earlier = sorted(each for each in backups if each.name <= newest)
 
@@ -48,9 +50,11 @@ def outdated(backups: Iterable[SavedBackup], newest: str, keep: Keep) -> list[Sa
 
 
 def prune(directory: Path, document: Document, newest: str, keep: Keep, warn: Callable[[str], None]) -> list[str]:
-    """Removes the outdated backups of a directory, and returns their names. Raises BackupUnusable and OSError.
+    """Removes the backups in `directory` that are too old for the retention rule `keep`, and returns their names.
 
-    A backup that cannot be read stays and does not count, because it may be whole, and the only one of its day.
+    `newest` names the backup that was just made. Only backups of the cluster that the topology `document` describes are
+    counted or removed. An unreadable backup stays and does not count, because it may be intact, and may be the only backup of
+    its day. Raises BackupUnusable and OSError.
     """
     check_backups(directory)
     catalog = catalog_of(directory)
@@ -67,7 +71,10 @@ def prune(directory: Path, document: Document, newest: str, keep: Keep, warn: Ca
 
 
 def _daily(names: Sequence[str], days: int) -> list[str]:
-    """Returns one name for each of the latest `days` days that have any: the one that comes last in `names`."""
+    """Returns one backup name for each of the latest `days` days that have a backup. Each name begins with its date.
+
+    Of several names with the same date, the one that comes last in `names` is chosen.
+    """
     by_day = {_day_of(name): name for name in names}
     return sorted(by_day.values(), reverse=True)[:days]
 

@@ -27,7 +27,11 @@ class SnapshotFile(NamedTuple):
 
 
 def files_in(snapshot: Path) -> list[Path]:
-    """Returns the files of a snapshot. Those of the engines come first, so a copy that has the manifest is whole."""
+    """Returns the files of a snapshot directory in the order in which to copy them.
+
+    The storage engines' files come before the manifest, the file that describes the snapshot. So a copy that has the manifest
+    also has all data.
+    """
     return sorted(filter(Path.is_file, snapshot.rglob("*")), key=lambda path: (path.parent == snapshot, path))
 
 
@@ -68,9 +72,10 @@ def checked(file: SnapshotFile, pieces: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def copy_file(file: SnapshotFile, pieces: Iterable[bytes], snapshot: Path, previous: Path | None) -> None:
-    """Writes a file with the content `pieces` into a snapshot, and checks its digest. Raises OSError and BackupUnusable.
+    """Writes a file with the content `pieces` into the directory `snapshot`, and checks the file's digest.
 
-    If the snapshot `previous` has the same file, it tries a hard link first, and then does not read `pieces` at all.
+    If the earlier snapshot `previous` has an equal file, the function first tries to make a hard link to that file. If the
+    link succeeds, `pieces` is not read. Raises OSError and BackupUnusable.
     """
     if not FILE_NAME.fullmatch(file.name):
         raise BackupUnusable(f"{file.name!r} is no file of a snapshot")
@@ -87,8 +92,9 @@ def copy_file(file: SnapshotFile, pieces: Iterable[bytes], snapshot: Path, previ
 
 
 def can_link(source: Path, directory: Path) -> bool:
-    """Returns whether the directory can have a hard link to this file, by trying. Two mounts of one file system cannot share
-    files.
+    """Returns whether `directory` can have a hard link to the file `source`.
+
+    The function makes a trial link, because a link can fail even within one file system, if that is mounted twice.
     """
     link = directory / "link"
     try:

@@ -24,9 +24,10 @@ FILES_MAX = 20
 
 
 class SnapshotWriter:
-    """Sends rows to the process that writes one snapshot.
+    """Sends rows to a child process, which writes them into a new snapshot of a storage engine.
 
-    Call its methods in a worker, and `close` in any case. They raise FlushFailed and OSError.
+    The rows are sent in *flushes*: batches that the child writes atomically. `end_flush` completes one flush, and begins the
+    next. Call the methods in a worker thread, and always call `close` at the end. The methods raise FlushFailed and OSError.
     """
 
     def __init__(self, snapshot: Path) -> None:
@@ -43,19 +44,21 @@ class SnapshotWriter:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     def add(self, rows: Pairs) -> None:
-        """Adds pairs of a storage key and a record to the present flush, within which the keys have to ascend."""
+        """Adds (storage key, record) pairs to the current flush. The keys have to ascend within each flush."""
         self._send(rows)
 
     def end_flush(self, stamp: int) -> None:
         self._send(stamp)
 
     def finish(self) -> None:
-        """Waits until the snapshot has all flushes that have ended."""
+        """Waits until the child process has written all flushes that `end_flush` has completed. Later rows are discarded."""
         self._send(None)
         self._await_end()
 
     def close(self) -> None:
-        """Kills the process, which gives up a snapshot that is not finished. Nothing writes to its directory afterwards."""
+        """Kills the child process, so that nothing writes to the snapshot's directory any more. An unfinished snapshot stays
+        incomplete.
+        """
         self._process.kill()
         if self._process.returncode is None:
             with suppress(BrokenPipeError):  # The last rows have not been sent.

@@ -46,7 +46,7 @@ Owners = Sequence[Sequence[NodeId]]  # It has the owners of each slot in the new
 
 
 class Task(NamedTuple):
-    """Names the rows that are restored as one unit: those of some buckets in some slots."""
+    """One unit of work in the restore of a backup: the rows of some buckets in some hash slots."""
 
     slots: Sequence[int]  # These ascend.
     buckets: frozenset[bytes]  # These are the prefixes of their row keys.
@@ -54,11 +54,15 @@ class Task(NamedTuple):
 
     @property
     def name(self) -> bytes:
-        """Returns a hash that identifies the task. Owners record their finished tasks by it, so that a restore can be resumed."""
+        """Returns a hash that identifies the task.
+
+        Each node records the hashes of the tasks whose rows it has stored, so that an interrupted restore can skip these
+        tasks.
+        """
         return xxh3_64_digest(msgpack.encode((list(self.slots), sorted(self.buckets))))
 
     def members(self, owners: Owners) -> set[NodeId]:
-        """Returns the members that own any of the task's slots."""
+        """Returns the nodes that own any of the task's slots. `owners` lists the owning nodes of each slot."""
         return {node for nodes in {tuple(owners[slot]) for slot in self.slots} for node in nodes}
 
 
@@ -77,7 +81,11 @@ class TaskRead(NamedTuple):
 
 
 def tasks_of(backup: Backup, lsm_bytes: int, btree_bytes: int) -> list[Task]:
-    """Returns all tasks of a backup in their order. The sizes are those of the files of each engine, in all snapshots."""
+    """Divides the restore of a backup into tasks, and returns the tasks in the order in which to run them.
+
+    A task restores the rows of some buckets in some hash slots. `lsm_bytes` is the total size of the backup's RocksDB files,
+    and `btree_bytes` is the total size of its LMDB files.
+    """
     slots = range(len(backup.document.owners()))
     live = prefixes_of(backup.document)
     of_btree = frozenset(filter(is_btree_row, live))
@@ -91,9 +99,10 @@ def tasks_of(backup: Backup, lsm_bytes: int, btree_bytes: int) -> list[Task]:
 
 
 def share_of(tasks: Sequence[Task], number: int, count: int) -> list[Task]:
-    """Returns the tasks for machine `number` of `count` machines, which are numbered from 1.
+    """Returns the tasks that one machine runs, if `count` machines share the restore of a backup.
 
-    A machine gets consecutive tasks, because these read the same files.
+    `number` identifies the machine, and counts from 1. A machine gets consecutive tasks, because consecutive tasks read the
+    same files of the backup.
     """
     share: list[Task] = []
     for buckets in dict.fromkeys(each.buckets for each in tasks):
@@ -108,7 +117,10 @@ def _tasks(slots: Sequence[int], length: int, buckets: frozenset[bytes], size_by
 
 
 def _by_sources(backup: Backup, slots: range, buckets: frozenset[bytes]) -> list[int]:
-    """Returns the slots, sorted so that those whose rows of these buckets come from the same snapshots are next to each other."""
+    """Returns the hash slots in an order that groups together the slots which are restored from the same snapshots.
+
+    A backup has one snapshot from each node. Only the rows of `buckets` are considered.
+    """
     sources: defaultdict[int, set[NodeId]] = defaultdict(set)
     for first in range(0, len(slots), SLOTS_AT_ONCE):
         for node, sections in sources_of(backup, slots[first : first + SLOTS_AT_ONCE], buckets).items():
@@ -118,9 +130,11 @@ def _by_sources(backup: Backup, slots: range, buckets: frozenset[bytes]) -> list
 
 
 def batches_of(runs: Iterator[Run], owners: Owners) -> Iterator[Batch | TaskRead]:
-    """Encodes the rows of a task as batches for their new owners, and yields these, followed by a `TaskRead` with the totals.
+    """Yields the rows of one restore task as encoded batches, each with the nodes that are to receive it.
 
-    `runs` has the merged rows as short sorted lists. Raises PageUnreadable, and whatever reading `runs` raises.
+    The last item is a `TaskRead`, which has the number of rows and each node's Merkle hash of its rows. `runs` yields the
+    rows as short sorted lists. `owners` lists the owning nodes of each hash slot. Raises PageUnreadable, and any error that
+    `runs` raises.
     """
     maker = BatchMaker(map(with_indexes, runs))
     records = 0
@@ -133,10 +147,10 @@ def batches_of(runs: Iterator[Run], owners: Owners) -> Iterator[Batch | TaskRead
 
 
 def with_indexes(run: Run) -> Run:
-    """Returns these (storage key, record) pairs with each large collection in the indexed form in which a node keeps it.
+    """Returns these (storage key, record) pairs with each large collection converted to an object that indexes its members.
 
-    Releases up to 0.4.0 stored such a collection as one plain record, and a sorted set that was merged may lack the index of
-    its scores.
+    A running node keeps large collections as such objects, but a backup may lack the indexes. Releases up to 0.4.0 stored a
+    large collection as one byte string. A sorted set that was merged from several replicas may lack the index of its scores.
     """
     if are_simple([record for _, record in run]):
         return run
@@ -152,9 +166,10 @@ def with_indexes(run: Run) -> Run:
 
 
 def _divided(batch: RowBatch, owners: Owners, roots: defaultdict[NodeId, int]) -> Iterator[Batch]:
-    """Splits a batch by the owners of its slots, and yields the encoded parts. Owners of the same slots share one part.
+    """Splits a batch of rows by the nodes that own the rows' hash slots, and yields the encoded parts.
 
-    It also XORs the hashes of each owner's rows into that owner's entry of `roots`.
+    Nodes that own the same slots share one part. `roots` has a Merkle root for each node, and the function XORs the hashes of
+    the node's rows into that root.
     """
     sums = [0, *accumulate(_terms_of(batch), xor)]
     spans = _spans_of(batch)
@@ -175,15 +190,20 @@ def _divided(batch: RowBatch, owners: Owners, roots: defaultdict[NodeId, int]) -
 
 
 def _terms_of(batch: RowBatch) -> list[int]:
-    """Returns what each row adds to a Merkle root. A row of a `memory` bucket adds nothing, since its owner may evict it."""
+    """Returns, for each row of the batch, the hash that the row contributes to the Merkle tree.
+
+    A row of a bucket with the engine `memory` gets 0, because such a bucket is a cache, and may evict the row.
+    """
     row_keys = row_keys_in(batch.keys)
     terms = map(xxh3_64_intdigest, map(add, row_keys, map(_checksum_in, batch.records)))
     return [0 if is_memory_row(row_key) else term for row_key, term in zip(row_keys, terms, strict=True)]
 
 
 def _spans_of(batch: RowBatch) -> dict[int, slice]:
-    """Returns, by slot in ascending order, the slice of the batch's rows that are in that slot. A slot that has only pages of
-    collections in the batch gets an empty slice.
+    """Maps each hash slot of the batch, in ascending order, to the slice of the batch's rows that are in that slot.
+
+    Besides rows, a batch has *pages*, which are pieces of large collections. A slot with pages but no rows gets an empty
+    slice.
     """
     spans = {int.from_bytes(each.key[:2]): slice(0, 0) for each in batch.pages}
     first = 0

@@ -35,7 +35,7 @@ class Columns(NamedTuple):
 
 
 class IngestedPages(NamedTuple):
-    """A range of ingested pages of one collection, which no stored head names yet."""
+    """Some pages (pieces) of one large collection that have arrived in bulk. No stored record refers to these pages yet."""
 
     prefix: bytes
     numbers: range
@@ -43,7 +43,9 @@ class IngestedPages(NamedTuple):
 
 
 class IngestedRows:
-    """The ingested rows that one flush will write. They have bypassed the log and the memtable."""
+    """The rows that one flush will write to the storage engine. They were *ingested*: they arrived in bulk, and bypassed the
+    commit log and the memtable.
+    """
 
     def __init__(self) -> None:
         self.records: dict[int, list[Columns]] = {}  # by slot
@@ -82,7 +84,9 @@ class IngestedRows:
                 run_bytes = 0
 
     def free(self) -> Iterator[None]:
-        """Frees the rows after their flush. It yields in between, because to free all at once would hold the event loop."""
+        """Frees the memory of the rows after their flush. This generator yields after each portion, because freeing all rows
+        at once would block the event loop.
+        """
         columns = self.page_rows
         self.page_rows = []
         count = 0
@@ -94,14 +98,22 @@ class IngestedRows:
                 yield
 
     def drop(self, is_void: Callable[[bytes], bool]) -> None:
-        """Removes the rows whose bucket prefixes `is_void` accepts."""
+        """Removes the rows of each bucket for which `is_void` returns True. `is_void` gets bytes that begin with the bucket's
+        key prefix.
+        """
         self.page_rows = [each for each in self.page_rows if not is_void(each.keys[0][2:])]
         for slot, columns in self.records.items():
             self.records[slot] = [each for each in columns if not is_void(each.keys[0][2:])]
 
 
 class IngestedLayers:
-    """Keeps the rows that have bypassed the memtable until they are flushed: the new ones, and those that a flush is writing."""
+    """Keeps *ingested* rows until a flush has written them to the storage engine. Such rows have arrived in bulk, and have
+    bypassed the commit log and the memtable.
+
+    There are two layers. The *new* rows wait for the next flush, and the *frozen* rows are being written by the running
+    flush. A *row key* is a client's key behind the prefix of its bucket. A *storage key* adds the hash slot and a hash to the
+    row key, and gives the order of the rows in the engine.
+    """
 
     def __init__(self) -> None:
         self.new = IngestedRows()
@@ -152,9 +164,10 @@ class IngestedLayers:
         return self.new.records.get(slot, []) + self._frozen.records.get(slot, [])
 
     def has_rows(self, start: int, end: int, wanted: bytes) -> bool:
-        """Returns whether any slot that overlaps the scan positions start <= position < end has unflushed ingested rows.
+        """Returns whether any hash slot that a scan from `start` up to `end` touches has unflushed ingested rows.
 
-        Only the slots whose byte in `wanted` is 1 count; b"" means all slots.
+        The two bounds are numbers that are made of a slot and a key's hash, and `end` is exclusive. `wanted` has a byte for
+        each slot, and only the slots whose byte is 1 count. With b"", all slots count.
         """
         if not self.slots or start >= end:
             return False
@@ -171,13 +184,19 @@ class IngestedLayers:
         self._frozen.drop(is_void)
 
     def freeze(self) -> IngestedRows:
-        """Returns the new rows for a flush that begins now, and starts an empty layer. Reads find them until `flushed`."""
+        """Makes the new rows the frozen rows, and returns them for a flush that begins now. The layer of new rows starts
+        empty.
+
+        Reads still find the frozen rows here until `flushed` is called.
+        """
         self._frozen, self.new = self.new, IngestedRows()
         self.is_awaited = False
         return self._frozen
 
     def flushed(self) -> None:
-        """Forgets the frozen rows, which the engine has now, and calls those who have waited for the flush."""
+        """Forgets the frozen rows, because the engine has them now. Then calls the callbacks that `after_flush` has
+        registered.
+        """
         flushed = self._frozen
         self._frozen = IngestedRows()
         flushed.is_flushed = True

@@ -84,11 +84,11 @@ class _Prepared:
 
 
 class Ingestion:
-    """Stores the batches of rows from one sender, bypassing the log and the memtable. core/local/interface.py has the
-    contract.
+    """Stores the batches of rows from one sender, bypassing the commit log and the memtable.
 
-    It stores only the rows whose keys the store lacks. Rows that differ from the store's own are collected in `others`, and
-    go back to the caller, who merges them as any incoming record. A *group* is the rows of one bucket in one slot.
+    It stores only the rows whose keys the store lacks. A row that differs from the store's own record is collected in the
+    dictionary `others`. The caller gets that dictionary, and merges its rows like any incoming record. A *group* is the rows
+    of one bucket in one hash slot. core/local/interface.py has the contract.
     """
 
     def __init__(self, engine: Engine, layers: IngestedLayers, summaries: Summaries, store: StorePort) -> None:
@@ -123,9 +123,10 @@ class Ingestion:
         return Ingested(rows_count, size_bytes, prepared.stamps, prepared.others)
 
     def _add_group(self, checked: _CheckedGroup, others: dict[bytes, bytes]) -> Group:
-        """Stores the group's rows whose keys are neither in the engine nor known in memory, and returns these rows.
+        """Stores those rows of a group whose keys are neither in the storage engine nor in memory, and returns the stored
+        rows.
 
-        A row goes to `others` if the memtable or the cache has another state of its key.
+        If the memtable or the cache has a different record for a row's key, the row is added to `others`.
         """
         new, (summary, lifetimes, stamp), equal = checked
         self._set_aside(equal, others)
@@ -141,9 +142,11 @@ class Ingestion:
         return new
 
     def _set_aside(self, group: Group, others: dict[bytes, bytes]) -> list[int]:
-        """Returns the indexes of the group's rows whose keys the store knows in memory, even as absent or damaged.
+        """Returns the indexes of those rows of the group whose keys have an entry in the store's memory, such as the memtable
+        or the cache.
 
-        It also adds these rows to `others`, unless memory has the same record.
+        An entry that marks its key as absent or damaged counts, too. Each of these rows is also added to `others`, unless the
+        entry has the same record.
         """
         in_memory = self._store.in_memory(group.slot, group.row_keys) if group.keys else {}
         positions = [at for at, row_key in enumerate(group.row_keys) if row_key in in_memory] if in_memory else []
@@ -170,9 +173,10 @@ class Ingestion:
         return taken
 
     def _toggle_term(self, row_key: bytes, state: bytes) -> None:
-        """XORs a received collection's hash into its slot's entry of `staged_roots`. A second call takes it out again.
+        """XORs the Merkle hash of a received large collection into `staged_roots`. A second call takes the hash out again.
 
-        `staged_roots` has the Merkle hashes of the collections that have arrived, but that the caller has not taken yet.
+        `staged_roots` has, for each slot, the XOR of the hashes of the collections that still wait for `take_collections`.
+        `state` is the collection's record.
         """
         slot = slot_of_row(row_key)
         if root := self.staged_roots.pop(slot, 0) ^ term(row_key, state[CHECKSUM]):
@@ -180,9 +184,11 @@ class Ingestion:
 
 
 def _check_batch(engine: Engine, batch: RowBatch, prepared: _Prepared, position: int, known_stamp: int) -> _Prepared:
-    """Verifies a batch of rows, compares them with the engine, and returns `prepared` with the results filled in.
+    """Verifies a batch of received rows, and compares the rows with the storage engine's records.
 
-    It runs in a worker, and raises RecordDamaged for a malformed batch.
+    Returns `prepared` with the results filled in: the rows that are new, the rows that the caller has to merge, and the new
+    rows' timestamps that exceed `known_stamp`. The function runs in a worker thread. Raises RecordDamaged for a malformed
+    batch.
     """
     try:
         groups = [group for group in groups_of(batch.keys, batch.records) if group.prefix in prepared.live]
@@ -200,9 +206,11 @@ def _check_batch(engine: Engine, batch: RowBatch, prepared: _Prepared, position:
 
 
 def _check_pages(reader: PageReader, batch: RowBatch, prepared: _Prepared, position: int) -> dict[bytes, _Unfinished]:
-    """Checks the batch's pages of large collections, and adds their rows to `prepared`. Raises RecordDamaged.
+    """Checks the *pages* in a received batch, and adds them to `prepared.pages`. Pages are the pieces in which a large
+    collection is sent and stored.
 
-    Returns the collections that have received pages so far, by storage key.
+    Returns the collections that have received pages, by storage key. The result includes a collection that the previous batch
+    has left unfinished. Raises RecordDamaged.
     """
     check_keys([each.key for each in batch.pages])
     collections = {prepared.unfinished.snapshot.key: prepared.unfinished} if prepared.unfinished else {}
@@ -238,10 +246,11 @@ def _rows_of_pages(collection: _Unfinished, pages: Pages) -> tuple[IngestedPages
 def _without_logged(
     reader: PageReader, group: Group, collections: dict[bytes, _Unfinished], prepared: _Prepared
 ) -> Group:
-    """Returns those rows of a group (one bucket in one slot) that may be stored without the commit log.
+    """Returns those received rows of a group (one bucket in one hash slot) that may be stored without the commit log.
 
-    The heads of large collections whose pages have arrived go to `prepared.collections`. All other rows go to
-    `prepared.others`, for the caller to merge. Of a damaged row, only the checksum goes there.
+    A large collection arrives as pages with its members, and then a root record. If `collections` has the pages, the root
+    record goes to `prepared.collections`. All remaining rows go to `prepared.others`, for the caller to merge. For a damaged
+    row, `prepared.others` gets only the checksum.
     """
     is_cache = is_memory_row(group.prefix)
     if not is_cache and are_simple(group.records) and have_own_checksums(group.records):
@@ -261,7 +270,10 @@ def _without_logged(
 
 
 def _snapshot_of(reader: PageReader, collection: _Unfinished, sent: Generation, roots: Sequence[Page]) -> Snapshot:
-    """Returns the snapshot through which a received head reads its ingested pages. Raises RecordDamaged if some are missing."""
+    """Returns the object through which a received large collection reads its *pages*, the pieces that have its members.
+
+    `sent` tells how many pages the sender has sent. Raises RecordDamaged if another number of pages has arrived.
+    """
     if sent.pages != collection.pages:
         raise RecordDamaged("the last pages of a collection are missing")
     generation = Generation(collection.snapshot.generation.name, 1, collection.pages)
@@ -269,7 +281,9 @@ def _snapshot_of(reader: PageReader, collection: _Unfinished, sent: Generation, 
 
 
 def _own_records(engine: Engine, groups: Sequence[Group]) -> dict[bytes, bytes] | None:
-    """Returns the engine's records for the keys of these groups, by storage key, or None if the engine cannot be read."""
+    """Returns the storage engine's records for the keys in `groups`, by storage key. Returns None if the engine cannot be
+    read.
+    """
     groups = [group for group in groups if group.keys]
     if not groups:
         return {}
@@ -289,11 +303,11 @@ def _own_records(engine: Engine, groups: Sequence[Group]) -> dict[bytes, bytes] 
 
 
 def _compared(group: Group, own: dict[bytes, bytes] | None, others: dict[bytes, bytes]) -> _CheckedGroup:
-    """Divides a group of received rows into those whose keys the engine lacks, and those that the engine has with equal
-    records.
+    """Compares received rows with the storage engine's records, which `own` has by storage key.
 
-    It also computes the Merkle hashes and counts of the new rows. `own` has the engine's records. Rows that differ from these
-    go to `others`, for the caller to merge, and all rows do if `own` is None.
+    Returns three things: the rows whose keys the engine lacks, the Merkle hashes and key counts of those new rows, and the
+    rows that equal the engine's records. A row that differs from the engine's record goes to `others`, for the caller to
+    merge. If `own` is None, the engine was unreadable, and all rows go to `others`.
     """
     if own is not None and (not own or own.keys().isdisjoint(group.keys)):
         return _CheckedGroup(group, sum_up(group), group.at(()))

@@ -21,17 +21,22 @@ _PREFIX = slice(2, 2 + BUCKET_BYTES)
 
 
 def stored_runs(engine: Engine, wanted: WantedRows, start: bytes = b"") -> Iterator[Run]:
-    """Yields the wanted records from a storage key on, as the engine stores them. Raises ReadFailed."""
+    """Yields the rows that `wanted` selects, as short sorted lists of (storage key, record), from the storage key `start` on.
+
+    The records are not decoded or checked. Raises ReadFailed.
+    """
     while start < wanted.end:
         run, start = engine.read_run(wanted, start)
         yield run
 
 
 def read_engine(engine: Engine, prefixes: Collection[bytes], slots: Sequence[int], start: bytes = b"") -> Iterator[Run]:
-    """Yields the engine's records of some buckets and slots as short sorted lists of (storage key, record), from `start` on.
+    """Yields the engine's records of some buckets and hash slots as short sorted lists of (storage key, record), from the key
+    `start` on.
 
-    The head of a large collection is decoded, which keeps the collection's pages from being deleted. An unreadable record is
-    replaced by UNKNOWN, a checksum that no record has. Raises ReadFailed.
+    A large collection is stored as a root record and separate pages. Its root record is yielded as a decoded object, and the
+    pages are not deleted while that object exists. An unreadable record is replaced by UNKNOWN, a checksum that no record
+    has. Raises ReadFailed.
     """
     pages = engine.pages
     for run in stored_runs(engine, WantedRows(prefixes, slots), start):
@@ -48,10 +53,11 @@ def read_store(
     slots: Sequence[int],
     start: bytes,
 ) -> Iterator[Run]:
-    """Returns a running store's records of some buckets and slots as short ascending runs, from the storage key `start` on.
+    """Returns an iterator over a running store's records of some buckets and hash slots, from the storage key `start` on.
 
-    It merges the engine with the memtables in `layers`, the newest first, which it copies at once. A record leaves memory
-    only when the engine has it, so the copies or the engine have each record that the store has now, or a newer one.
+    The iterator yields short sorted lists of (storage key, record). It merges the engine's records with the memtables in
+    `layers`, where the newest memtable comes first. The call copies the memtables before it returns. A concurrent flush
+    cannot hide a record, because a record leaves a memtable only after the engine has stored it.
     """
     tables: dict[int, dict[bytes, bytes]] = {}
     for layer in reversed(layers):

@@ -32,7 +32,11 @@ class KeyIterator(Protocol):
 
 
 class WantedRows:
-    """A selection of the rows of some buckets in some slots, which it can read from an engine's iterator."""
+    """Selects the rows of some buckets in some hash slots, and reads these rows from a storage engine's iterator.
+
+    The engine sorts rows by their *storage key*, which consists of the slot, the bucket's prefix, a hash of the client's key,
+    and that key. The attribute `end` is a storage key behind all selected rows.
+    """
 
     def __init__(self, prefixes: Collection[bytes], slots: Sequence[int]) -> None:
         """Selects the rows with these bucket prefixes in these slots. The slots have to ascend."""
@@ -41,11 +45,11 @@ class WantedRows:
         self.end = (slots[-1] + 1).to_bytes(2) if self._slots else b""  # All these rows have smaller storage keys.
 
     def read_run(self, keys: KeyIterator, start: bytes) -> tuple[Run, bytes]:
-        """Returns a short sorted list of the next selected (storage key, record) pairs from `start` on, and the key at which
-        to continue.
+        """Reads the next selected rows from the storage key `start` on. Returns a short sorted list of (storage key, record)
+        pairs, and the key at which to continue.
 
-        The iterator `keys` must stop at `self.end`. The list never ends between keys with the same hash, because the B-tree
-        keeps such keys in no order if they are long.
+        The iterator `keys` must stop at `self.end`. The list never ends between two keys with the same hash, because the
+        B-tree engine may keep such keys out of order if they are long.
         """
         run: Run = []
         size = 0
@@ -87,7 +91,9 @@ class WantedRows:
         return self.end, size
 
     def _first_group(self, stored: bytes) -> bytes:
-        """Returns the key prefix (slot and bucket) of the first selected rows at or behind this storage key, or else `end`."""
+        """Returns the prefix (slot and bucket) of the first selected rows at or behind the storage key `stored`. Returns
+        `self.end` if no selected rows can follow.
+        """
         at = bisect_left(self._slots, stored[:2])
         if at < len(self._slots) and self._slots[at] == stored[:2]:
             bucket = bisect_left(self._prefixes, stored[2:_GROUP_BYTES])
@@ -97,7 +103,9 @@ class WantedRows:
         return self._slots[at] + self._prefixes[0] if at < len(self._slots) else self.end
 
     def check(self, damage: Damage, start: bytes, end: bytes) -> None:
-        """Raises BlockDamaged if wanted rows between these storage keys may have been lost (S4)."""
+        """Raises BlockDamaged if selected rows between the storage keys `start` and `end` may have been lost with a damaged
+        file (S4).
+        """
         for lost in damage.lost:
             first = max(start, lost.start)
             first = max(first, self._first_group(first))

@@ -78,7 +78,10 @@ class _TreeDamaged(RecordDamaged):
 
 
 class BtreeEngine:
-    """The `btree` engine: an LMDB in a directory of its own. Methods that `Engine` also has keep the contract given there."""
+    """The storage engine `btree`: an LMDB in a directory of its own, which keeps its B-tree in one memory-mapped file.
+
+    Methods that `Engine` also has keep the contract given there.
+    """
 
     def __init__(self, path: Path, read_only: bool = False, damage: Damage | None = None) -> None:
         """Opens or creates the database. Raises EngineDamaged if it does not open, and UnknownFormat if it is too new."""
@@ -174,10 +177,11 @@ class BtreeEngine:
         return (self._db.info()["last_pgno"] + 1) * self._db.stat()["psize"]
 
     def reserve_bytes(self, limit_bytes: int) -> int:
-        """Returns how much free disk space to keep, so that the file can be copied without its free pages.
+        """Returns the *reserve*: how much disk space to keep free, so that the file can be copied without its free pages.
 
-        That is the used part of the file, but at most `limit_bytes` less the unused part. Deletions do not shrink the file,
-        but they lower this reserve, and in that way give a full disk room for writes again.
+        The reserve is the size of the file's used part, but at most `limit_bytes` minus the size of the unused part. The node
+        refuses writes when less than the reserve is free. Deletions do not shrink the file, but they lower the reserve, and
+        so they let a node with a full disk accept writes again.
         """
         unused_bytes = self.unused_bytes
         return max(0, min(self.file_bytes - unused_bytes, limit_bytes - unused_bytes))
@@ -185,9 +189,9 @@ class BtreeEngine:
     @property
     def unused_bytes(self) -> int:
         """Returns an estimate of the unused bytes in the file: free pages, and the gaps that deletions have left in the
-        leaves.
+        B-tree's leaf pages.
 
-        The gaps are estimated by comparing the present number of entries with the number that the leaves held at their peak.
+        To estimate the gaps, the method compares the present number of entries with the number when the tree was fullest.
         """
         pages = self._db.stat()
         (peak_leaves, peak_entries) = self._peak
@@ -196,10 +200,11 @@ class BtreeEngine:
         return self.file_bytes - used_bytes
 
     def write(self, records: Iterable[tuple[bytes, bytes]], position: int) -> None:
-        """Writes the (storage key, record) pairs durably, and then the log position. The record b"" removes its key.
+        """Writes the (storage key, record) pairs of a flush durably. The record b"" removes its key.
 
-        It uses many transactions, because a single one could not reuse the pages that it frees, and would double the file.
-        Raises FlushFailed.
+        At the end, the method stores `position`, the offset in the commit log that the flush has reached. The method uses
+        many transactions, because a single transaction cannot reuse the pages that it frees, and would double the file's
+        size. Raises FlushFailed.
         """
         changes: Pairs = []
         size = 0
@@ -242,10 +247,12 @@ class BtreeEngine:
         return count
 
     def shrink(self) -> None:
-        """Replaces the file by a copy without free pages, if half of the file is free and the disk has room for the copy.
+        """Replaces the file by a copy without free pages, if at least half of the file is free and the disk has room for the
+        copy.
 
-        Reads and writes go on meanwhile, but after a write the copy is discarded. The old file closes with its last reader.
-        Raises FlushFailed and OSError.
+        Less than SHRINK_BYTES_MIN of free pages are not worth a copy. Reads and writes go on meanwhile, but the copy is
+        discarded if a write has happened. The old file is closed when its last reader has finished. Raises FlushFailed and
+        OSError.
         """
         db = self._db
         pages = self._db.stat()
@@ -270,8 +277,9 @@ class BtreeEngine:
     def begin_snapshot(self, directory: Path, previous: Path | None) -> Callable[[], None]:
         """Pins the present state in a read transaction, and returns a function that copies this state to `directory`.
 
-        The copy has no free pages. If nothing was flushed since the snapshot `previous`, it is a hard link to that snapshot's
-        file. Writes go on meanwhile, but cannot reuse pages. Both calls raise FlushFailed and OSError.
+        The copy has no free pages. If nothing was flushed since the snapshot `previous`, the copy is only a hard link to that
+        snapshot's file. Writes go on meanwhile, but cannot reuse pages. This method and the returned function raise
+        FlushFailed and OSError.
         """
         name = f"state-{self._state.hex()}"
         db = self._db
@@ -322,7 +330,9 @@ class BtreeEngine:
                     transaction.delete(_short(key))
 
     def _delete_some(self, ranges: Pairs) -> None:
-        """Deletes up to TRANSACTION_ROWS entries of the key ranges in one transaction. Emptied ranges leave the list."""
+        """Deletes up to TRANSACTION_ROWS entries of the key `ranges` in one transaction. A range that is now empty is removed
+        from `ranges`.
+        """
         with self._transaction() as transaction:
             cursor = transaction.cursor()
             low, high = ranges[-1]
@@ -355,9 +365,9 @@ class BtreeEngine:
             raise ReadFailed(f"reading from {self._path} failed: {error}") from error
 
     def _check_size(self, read_only: bool) -> None:
-        """Extends a file that was cut short with zeros. In read-only mode, it raises EngineDamaged instead.
+        """Pads the file with zeros if it was cut short. With `read_only`, raises EngineDamaged instead.
 
-        A read behind the end of a mapped file kills the process, while a page of zeros is an error like any other.
+        A read behind the end of a mapped file would kill the process, whereas a read of a zeroed page only raises an error.
         """
         file = self._path / DATA_FILE
         if file.stat().st_size < self.file_bytes:
@@ -384,7 +394,7 @@ class BtreeEngine:
 
 
 class _Entries:
-    """A cursor over the entries below `end`, which checks them. Its methods raise RecordDamaged."""
+    """A cursor over the LMDB entries whose keys are below `end`. It verifies their checksums, and raises RecordDamaged."""
 
     def __init__(self, cursor: Any, end: bytes, record_of: Callable[[bytes, bytes], bytes]) -> None:
         self._cursor = cursor
@@ -421,7 +431,7 @@ class _Entries:
         return decode_entry(self._key, self._cursor.value())[1]
 
     def value(self) -> bytes:
-        """Returns the decompressed record at the cursor. For a damaged record it returns b"", so that a walk can go on."""
+        """Returns the decompressed record at the cursor. Returns b"" for a damaged record, so that a scan can go on."""
         try:
             return self._record_of(self._key, self.content())
         except (RecordDamaged, BlockDamaged):
@@ -462,10 +472,11 @@ def decode_entry(short: bytes, value: bytes) -> tuple[bytes, bytes]:
 
 
 def _open(path: Path, read_only: bool) -> lmdb.Environment:
-    """Opens the LMDB with a memory map that is larger than the disk, which takes address space but no memory.
+    """Opens the LMDB with a memory map that is larger than the disk. The map takes address space, but no memory.
 
-    A process may have too little address space for that: under `ulimit -v`, or on a kernel with 39-bit addresses. The map
-    then takes a quarter of the largest possible map, or more if the file needs that to double in size.
+    A process may have too little address space for such a map: under `ulimit -v`, or on a kernel with 39-bit addresses. The
+    map then gets a quarter of the largest possible size. It gets more if the database file could not otherwise grow to twice
+    its size.
     """
     wanted = size = max(MAP_BYTES, 2 * shutil.disk_usage(path).total)
     file = path / DATA_FILE
@@ -482,9 +493,10 @@ def _open(path: Path, read_only: bool) -> lmdb.Environment:
 
 
 def _is_scattered(changes: Pairs) -> bool:
-    """Returns whether the changes, which are sorted by slot, span TRANSACTION_SLOTS slots or more.
+    """Returns whether the (storage key, record) pairs in `changes` span at least TRANSACTION_SLOTS hash slots. The pairs must
+    be sorted by slot.
 
-    It checks only when their number is a multiple of SCATTERED_ROWS, and otherwise returns False.
+    The function checks only when the number of pairs is a multiple of SCATTERED_ROWS, and otherwise returns False.
     """
     if len(changes) % SCATTERED_ROWS:
         return False

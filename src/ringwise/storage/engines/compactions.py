@@ -67,14 +67,16 @@ class Compactions:
         return self._levels().largest_compaction(self._base_level)
 
     def start_if_room(self) -> None:
-        """Lets RocksDB compact by itself, unless level 0 is so large that this would fill the disk."""
+        """Turns RocksDB's automatic compactions on, unless the compaction of level 0 needs more space than the disk has free."""
         if not self._are_automatic and self._top_bytes() <= free_bytes(self._path):
             # Without the second option, which `Options` lacks, the blocks of deleted SSTables would fill the cache.
             self._db.set_options({"disable_auto_compactions": "false", "uncache_aggressiveness": "300"})
             self._are_automatic = True
 
     def wait(self) -> None:
-        """Blocks until RocksDB has no automatic compaction left to run or has failed, but at most for _WAIT_S_MAX seconds."""
+        """Blocks until no automatic compaction is pending or running, or until a compaction has failed. It waits at most
+        _WAIT_S_MAX seconds.
+        """
         deadline_s = perf_counter() + _WAIT_S_MAX
         while perf_counter() < deadline_s and self._are_automatic and not self._number(ERRORS):
             if not (self._number("rocksdb.compaction-pending") or self._number("rocksdb.num-running-compactions")):
@@ -95,11 +97,12 @@ class Compactions:
         return True
 
     def divide_wide_tables(self) -> None:
-        """Splits the SSTables that overlap so much of the next level that their compaction could fill the disk.
+        """Splits each SSTable that overlaps so much of the next level that its compaction could fill the disk.
 
-        Such files come from an earlier release, or from a flush whose `keep_in_level_0` a compaction has undone. To split
-        one, the method deletes an absent key in the file's range, and compacts that key down into the file's level. RocksDB
-        then rewrites the file, and ends each new file before it overlaps too much.
+        Such a file comes from an earlier release, or from a flush that has landed in a deep level despite `keep_in_level_0`.
+        To split the file, the method writes a tombstone for an absent key in the file's range, and compacts the tombstone
+        down into the file's level. RocksDB then rewrites the file as several files that each overlap little. A file stays as
+        it is if the disk lacks the room to rewrite it.
         """
         free = free_bytes(self._path)
         top_bytes = self._top_bytes()
@@ -108,18 +111,22 @@ class Compactions:
                 self._db.compact_range(key, key, self._manual)
 
     def keep_in_level_0(self, first: bytes, last: bytes) -> None:
-        """Makes a new SSTable with the keys first..last stay in level 0, if RocksDB would otherwise put it directly above a
-        large level.
+        """Makes RocksDB put the next ingested SSTable with the keys first..last into level 0, if the file would otherwise
+        land directly above a large level.
 
-        From there, the file's compaction would rewrite all of the large level at once. RocksDB puts a file above the highest
-        level that has a key in the file's range. So the method deletes an absent key in that range, which puts a tombstone at
-        the top.
+        Directly above a large level, the file's compaction would rewrite all of that level at once. RocksDB puts an ingested
+        file above the topmost level that has a key in the file's range. So the method writes a tombstone for an absent key in
+        that range. The tombstone goes to level 0, and so keeps the file there.
         """
         if self._levels().bytes_below(first, last) > self._sizes.compaction_bytes:
             self._delete_absent_key(first)
 
     def should_shrink_level_0(self) -> bool:
-        """Returns whether the compaction of level 0 is too large for the disk, while the steps that shrink it would fit."""
+        """Returns whether files should be moved out of level 0 one at a time.
+
+        That is so if the disk has too little room to compact all of level 0 at once, but enough room to compact its files
+        singly.
+        """
         levels = self._levels()
         free = free_bytes(self._path)
         if self._top_bytes() <= min(free, max(free // 2, self._sizes.room_bytes)):
@@ -133,7 +140,7 @@ class Compactions:
     def empty_upper_levels(self) -> bool:
         """Has RocksDB compact the levels 1 and 2 until they are empty, and waits. Returns False after an error or a timeout.
 
-        Close the database at once afterwards. RocksDB would go on with the deeper levels, which may be large.
+        Close the database at once afterwards. Otherwise RocksDB would go on to compact the deeper levels, which may be large.
         """
         if self._upper_bytes():
             self._db.set_options(_EMPTYING)
@@ -149,7 +156,10 @@ class Compactions:
         return sum(table.size_bytes for level in (1, 2) for table in levels.in_level(level))
 
     def _delete_absent_key(self, after: bytes) -> bytes | None:
-        """Writes a deletion of the key directly behind `after`, and returns that key. Returns None instead if the key exists."""
+        """Writes a tombstone for the smallest key that is greater than `after`, and returns that key.
+
+        If the database has a value for that key, the method writes nothing, and returns None.
+        """
         absent = after + b"\0"
         if self._db.get([absent]) != [None]:
             return None
@@ -168,7 +178,10 @@ class Compactions:
 
 
 def lower_oldest_table(path: Path, staging: Path) -> bool:
-    """Moves the oldest file of level 0 into the empty level 1 of a closed database. Returns whether it could. Raises OSError."""
+    """Moves the oldest SSTable of level 0 into level 1 of the closed RocksDB in `path`. Returns whether a file was moved.
+
+    Level 1 must be empty. The edited manifest is first written to the directory `staging`. Raises OSError.
+    """
     manifest = manifest_in(path)
     edited = with_oldest_in_level_1(manifest.read_bytes())
     if edited is None:

@@ -55,7 +55,10 @@ class Compressor:
         self.use(dictionary)
 
     def use(self, dictionary: bytes) -> None:
-        """Adopts a dictionary from `train`, unless it is empty. The first dictionary stays for good, because records need it."""
+        """Adopts a Zstandard dictionary that `train` has made, unless the dictionary is empty.
+
+        Only the first dictionary is adopted, because the records that were compressed with it cannot be read without it.
+        """
         if dictionary and _WITH_DICTIONARY not in self._codecs:
             self._codecs[_WITH_DICTIONARY] = _Codec(dictionary)
 
@@ -75,8 +78,9 @@ class Compressor:
         return method + frame if len(frame) <= RATIO_MAX * size else _RAW + record
 
     def decompress(self, data: bytes) -> bytes:
-        """Returns the original record. Raises BlockDamaged if it cannot be decompressed; other damage shows only in a
-        checksum.
+        """Returns the original record for the compressed `data`. Raises BlockDamaged if `data` cannot be decompressed.
+
+        Damaged data may also decompress to a wrong record, which only the record's own checksum reveals.
         """
         method = data[:1]
         rest = data[1:]
@@ -110,9 +114,10 @@ class Compressor:
 
 
 def train(samples: Sequence[bytes]) -> bytes:
-    """Returns a Zstandard dictionary that is trained on the sample records, or b"" if it would save too little.
+    """Returns a Zstandard dictionary that is trained on the sample records, or b"" if the dictionary would save too little
+    space.
 
-    It takes some ten milliseconds, so call it in a worker.
+    Training takes tens of milliseconds, so call this function in a worker thread.
     """
     tests = samples[::10]
     try:

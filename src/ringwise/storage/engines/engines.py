@@ -44,7 +44,7 @@ _decode_run = msgspec.msgpack.Decoder(Pairs).decode
 
 
 class Engines:
-    """Presents the RocksDB and the LMDB of a data directory, or of a snapshot, as one `Engine`."""
+    """Presents the RocksDB and the LMDB (the *B-tree*) of a data directory, or of a snapshot, as one `Engine`."""
 
     def __init__(
         self,
@@ -99,11 +99,11 @@ class Engines:
 
     @property
     def unused_bytes(self) -> int:
-        """Returns the room inside of the files, which later writes use."""
+        """Returns how many bytes inside the B-tree's file are free for later writes."""
         return self.btree.unused_bytes if self.btree else 0
 
     def scratch_bytes(self) -> int:
-        """Returns the size of the files that running flushes and compactions have made. Call it in a worker."""
+        """Returns the size of the files that running flushes and compactions have written so far. Call it in a worker thread."""
         size = 0
         for directory in (LSM_DIRECTORY, BTREE_DIRECTORY):
             for parent, _, names in os.walk(self._btree_path.with_name(directory)):
@@ -113,7 +113,11 @@ class Engines:
         return max(0, size - self.table_bytes)
 
     def linked_bytes(self) -> int:
-        """Returns the size of the SSTables that a snapshot shares, so that no compaction frees them. Call it in a worker."""
+        """Returns the size of the SSTables to which a snapshot has hard links. A compaction cannot free the space of these
+        files.
+
+        Call it in a worker thread.
+        """
         size = 0
         for table in self._btree_path.with_name(LSM_DIRECTORY).glob("*.sst"):
             with suppress(FileNotFoundError):  # It has been compacted meanwhile.
@@ -203,9 +207,10 @@ class Engines:
         return run[: bisect_left(run, (upto, b""))], upto
 
     def occupied(self, wanted: Sequence[tuple[bytes, bytes]], first: int, end: int) -> list[tuple[bytes, bytes]]:
-        """Returns the ranges of storage keys that have rows of the `wanted` bucket prefixes in the slots first <= slot < end.
+        """Returns the ranges of storage keys in which some buckets have rows, within the hash slots first <= slot < end.
 
-        The ranges ascend, and are those that `drop` would remove. Raises ReadFailed.
+        `wanted` selects the buckets, as (low, high) ranges of their key prefixes. The result is in ascending order, and has
+        the ranges that `drop` would delete. Raises ReadFailed.
         """
         return sorted({each for engine in self._all for each in engine.occupied(wanted, first, end)})
 
@@ -224,12 +229,13 @@ class Engines:
         return all(engine.empty() for engine in self._all)
 
     def begin_snapshot(self, directory: Path, previous: Path | None = None) -> Callable[[], None]:
-        """Pins the state of the last flush, which is quick, and returns a function that completes the snapshot in
+        """Quickly pins the state of the last flush, and returns a function that completes a snapshot of this state in
         `directory`.
 
-        Call it through `Store.checkpoint`. The returned function does the slow part, while flushes go on. Afterwards
-        `directory` opens like a data directory, and shares unchanged files with the data and with the snapshot `previous`.
-        Both calls raise FlushFailed and OSError.
+        Call this method through `Store.checkpoint`, so that no flush runs meanwhile. The returned function does the slow
+        part, and flushes may go on while it runs. Afterwards `directory` can be opened like a data directory. It shares
+        unchanged files with the live engines and with the snapshot `previous`, through hard links. This method and the
+        returned function raise FlushFailed and OSError.
         """
         directory.mkdir(parents=True, exist_ok=True)
         self.lsm.snapshot(directory / LSM_DIRECTORY)
@@ -249,11 +255,12 @@ class Engines:
             engine.close()
 
     def finish_flush(self, tables: LsmWriter | BatchWriter, runs: deque[Pairs], position: int, stamp: int) -> None:
-        """Commits a flush to both engines. It saves the B-tree's rows in a journal file, has RocksDB take in `tables`, and
-        then writes the B-tree. After a crash between the last two steps, a start reads the journal.
+        """Commits a flush of the memtable to both engines. Raises FlushFailed.
 
-        `runs` has the rows for the B-tree, in short lists. Without such rows and without an older journal, only RocksDB is
-        written. Raises FlushFailed.
+        `runs` has the rows for the B-tree, in short lists, and `tables` has the rows for RocksDB. The method first saves
+        `runs` in a journal file, then commits `tables`, and then writes the B-tree. If a crash comes before the B-tree is
+        written, the restarted node reads the rows from the journal. If `runs` is empty and no earlier flush has left a
+        journal, only RocksDB is written.
         """
         if not runs and not self._has_journal:
             tables.finish(position, stamp)
@@ -341,9 +348,10 @@ class _Writer:
 
 
 def encode_journal(runs: Collection[Pairs]) -> Iterator[bytes]:
-    """Yields the bytes of a journal: one numbered entry for each run of rows, and an empty run that marks the end.
+    """Yields the bytes of a *journal*, the file that keeps a flush's rows until the B-tree engine has them.
 
-    The entries have the format of the commit log.
+    Each list of rows in `runs` becomes one numbered entry in the format of the commit log. An entry with an empty list marks
+    the end.
     """
     for number, run in enumerate([*runs, []]):
         payload = msgspec.msgpack.encode(run)
@@ -351,7 +359,10 @@ def encode_journal(runs: Collection[Pairs]) -> Iterator[bytes]:
 
 
 def decode_journal(data: bytes, name: str) -> Iterator[tuple[bytes, bytes]]:
-    """Yields the (storage key, record) pairs of a journal. Raises EngineDamaged if an entry is damaged or missing."""
+    """Yields the (storage key, record) pairs in the bytes of a journal file, which `encode_journal` has made.
+
+    Raises EngineDamaged if an entry of the file is damaged or missing.
+    """
     offset = 0
     with suppress(msgspec.DecodeError):
         for number, entry in enumerate(read_entries(data, name)):

@@ -63,7 +63,9 @@ def level_sizes(memtable_bytes: int, room_bytes: int | None = None) -> LevelSize
 
 
 class Levels:
-    """The SSTables of one version of the database."""
+    """The SSTables that a RocksDB has at one moment, by level. RocksDB compacts level 0 into the *base level*, the first
+    level below level 0 that is in use.
+    """
 
     def __init__(self, tables: Iterable[Table]) -> None:
         self._levels: dict[int, list[Table]] = {}
@@ -81,12 +83,16 @@ class Levels:
         return _size_of(self._top) + _size_of(self._levels.get(base_level, ())) if self._top else 0
 
     def largest_compaction(self, base_level: int) -> int:
-        """Returns the size in bytes of the largest input that one of the next compactions has."""
+        """Returns the input size in bytes of the largest compaction that RocksDB could run next."""
         deeper = (self._input_bytes(table) for tables in self._levels.values() for table in tables)
         return max(self.top_compaction(base_level), max(deeper, default=0))
 
     def wide_tables(self, limit_bytes: int) -> list[Table]:
-        """Returns the SSTables below level 0 that overlap several files of the next level, and exceed `limit_bytes` with them."""
+        """Returns the SSTables below level 0 whose compaction would read more than `limit_bytes`.
+
+        A compaction reads the SSTable and the files that it overlaps in the next level. An SSTable that overlaps fewer than
+        two files is left out.
+        """
         return [
             table
             for tables in self._levels.values()
@@ -96,10 +102,10 @@ class Levels:
         ]
 
     def bytes_below(self, first: bytes, last: bytes) -> int:
-        """Returns the size of the SSTables that a new file with the keys first..last would overlap in the level directly
-        below it.
+        """Returns the size of the SSTables that would lie directly below a newly ingested file with the keys first..last.
 
-        That is the highest level with keys in the range. The result is 0 if level 0 has such keys, or if no level has any.
+        RocksDB puts an ingested file just above the topmost level that has keys in the file's range. The result is the size
+        of that level's SSTables in the range. The result is 0 if that level is level 0, or if no level has keys in the range.
         """
         if any(table.first <= last and first <= table.last for table in self._top):
             return 0

@@ -117,7 +117,14 @@ _Span = tuple[bytes, bytes]  # the first and the last key of a file
 
 
 class LsmEngine:
-    """The `lsm` engine: a RocksDB in a directory of its own. Methods that `Engine` also has keep the contract given there."""
+    """The storage engine `lsm`: a RocksDB in a directory of its own. Methods that `Engine` also has keep the contract given
+    there.
+
+    A *flush* writes the rows of the node's own memtable to this database. Each flush also stores three numbers: `position` is
+    the offset that the flush has reached in the commit log, `stamp` is the greatest timestamp so far, and `btree_position` is
+    the `position` of the last flush that also wrote to the node's B-tree engine. A *lost range* is a range of keys whose rows
+    were in a damaged block.
+    """
 
     # `get_now` uses these. An engine has more attributes than Python finds quickly without slots.
     __slots__ = ("__dict__", "_db", "_page_cache", "damage")
@@ -133,8 +140,9 @@ class LsmEngine:
     ) -> None:
         """Opens or creates the database. Raises EngineDamaged, ForeignDirectory and UnknownFormat.
 
-        At most `open_files_max` SSTables stay open, and others are opened when they are read. The levels get sizes that suit
-        flushes of `memtable_bytes`, and with which a compaction fits into `room_bytes` of free space.
+        At most `open_files_max` SSTables stay open, and others are opened when they are read. The sizes of RocksDB's levels
+        are chosen to suit flushes of `memtable_bytes`. The sizes are reduced if a compaction would not fit into `room_bytes`
+        of free disk space.
         """
         self._path = Path(path)
         self._staging = self._path / _STAGING
@@ -200,10 +208,12 @@ class LsmEngine:
         return records
 
     def get_now(self, key: bytes) -> bytes | None:
-        """Returns the record, or b"" for an absent key, if it can be read without a long wait for the disk. Otherwise returns
-        None.
+        """Returns the key's record, or b"" for an absent key. Returns None if the read fails, or might wait long for the
+        disk.
 
-        It needs no lock, because no other thread runs Python during these calls, and a closed database raises.
+        The method takes no lock against a concurrent reopening of the database. Its calls of RocksDB hold Python's global
+        interpreter lock, so no other thread can close the database during a call. A database that is already closed raises an
+        error, which gives None.
         """
         # hot path
         try:
@@ -387,9 +397,9 @@ class LsmEngine:
             shutil.rmtree(directory, ignore_errors=True)  # else the next start removes it
 
     def give_up_lost(self) -> None:
-        """Accepts the loss of the rows in damaged ranges, durably: from now on they count as absent.
+        """Accepts durably that the rows in the lost ranges are gone. From now on, these rows count as absent.
 
-        The next start rebuilds the summaries. Raises FlushFailed.
+        The node rebuilds its Merkle trees, key counts and expiry index at its next start. Raises FlushFailed.
         """
         self.damage.set_lost([ALL_SUMMARIES])
         self.flush().finish(self._position, self._stamp)
@@ -401,7 +411,9 @@ class LsmEngine:
             return False
 
     def snapshot(self, directory: Path) -> None:
-        """Makes a directory with hard links to the present SSTables. Raises FlushFailed."""
+        """Creates `directory` as a copy of the database that shares the present SSTables through hard links. Raises
+        FlushFailed.
+        """
         with self._lock, _flushing():
             self._flush_memtable()
             link_snapshot(self._path, directory, _tables_in)
@@ -412,18 +424,19 @@ class LsmEngine:
             self._db.close()
 
     def read_for_ingest(self, file: Path, first_key: bytes) -> None:
-        """Reads a finished SSTable into the page cache, and also the blocks that `ingest` reads to choose the file's level.
+        """Reads a newly written SSTable into the system's page cache. Also reads the blocks of other SSTables that `ingest`
+        needs to choose the new file's level.
 
-        RocksDB's writer drops a new file from the page cache, although the file has the newest records, which clients are
-        likely to read. The read costs little, because the next compaction needs the file anyway.
+        RocksDB drops a file that it has written from the page cache. But this file has the newest records, which clients are
+        likely to read. Reading the file costs little extra, because the next compaction would read it anyway.
         """
         read_whole(str(file))
         with self._lock:
             self._ahead.read(first_key, _META_KEY, 0)
 
     def ingest(self, files: Mapping[Path, _Span], position: int, stamp: int, btree_position: int) -> None:
-        """Adds the SSTables of a flush to the database in one atomic step. `files` has the first and the last key of each
-        file.
+        """Adds the SSTables of a flush to the database atomically. `files` maps the path of each SSTable to its first and
+        last key.
         """
         with self._lock, self._noting_damage():
             for first, last in files.values():
@@ -436,9 +449,10 @@ class LsmEngine:
         self.btree_position = btree_position
 
     def write(self, batch: WriteBatch, position: int, stamp: int, btree_position: int) -> None:
-        """Writes the batch of a flush to RocksDB's memtable in one atomic step, and has RocksDB flush it to disk.
+        """Writes the rows of a flush to RocksDB's own memtable atomically, and has RocksDB write that memtable to disk.
 
-        It holds the interpreter lock to copy the rows, but not to sync.
+        The method holds Python's global interpreter lock while it copies the rows of `batch`, but not while it waits for the
+        disk.
         """
         with self._lock, self._noting_damage():
             self._db.write(batch, self._unlogged)
@@ -451,7 +465,11 @@ class LsmEngine:
     def meta_rows(
         self, position: int, stamp: int, btree_position: int, newly_lost: Sequence[LostRange] = ()
     ) -> dict[bytes, bytes]:
-        """Returns the rows that end each flush, in ascending order: the log position, any lost ranges, and the record sizes."""
+        """Returns the rows of metadata that each flush writes last, in ascending order of their keys.
+
+        One row has `position`, `stamp` and `btree_position`. A second row has the lost ranges, including `newly_lost`, if
+        there are any. A third row has the size of each hash slot's largest record, if any record is large.
+        """
         lost = [*self.damage.lost, *newly_lost]
         meta = _meta.pack(FORMAT if lost else _WHOLE_FORMAT, position, stamp) + btree_position.to_bytes(8, "big")
         rows = {_META_KEY: meta}
@@ -462,9 +480,10 @@ class LsmEngine:
         return rows
 
     def _number(self, name: str) -> int:
-        """Returns an integer property of RocksDB.
+        """Returns the value of RocksDB's integer property `name`.
 
-        While the database is closed, it returns the last known value without waiting, because the event loop calls it, too.
+        While the database is closed, the method returns the last known value. It does not wait for the reopening, because
+        that would block the event loop.
         """
         with self._lock.unless_exclusive() as is_held:
             if is_held and self._is_open:
@@ -483,10 +502,9 @@ class LsmEngine:
         self._is_open = True
 
     def _start_compactions(self) -> None:
-        """Reshapes the files whose compaction would not fit on the disk, and then turns automatic compactions on if there is
-        room.
+        """Turns automatic compactions on if the disk has room for them. Raises EngineDamaged if RocksDB fails meanwhile.
 
-        Raises EngineDamaged if RocksDB fails meanwhile.
+        Before that, the method moves or splits the SSTables whose compaction would not fit on the disk.
         """
         try:
             has_shrunk = self._shrink_level_0()
@@ -500,7 +518,9 @@ class LsmEngine:
             raise EngineDamaged(f"the storage engine in {self._path} does not open: {error}") from error
 
     def _shrink_level_0(self) -> bool:
-        """Takes files out of level 0 until its compaction fits on the disk (compactions.py). Returns whether it took any."""
+        """Moves SSTables from level 0 to level 1 one at a time, until the compaction of level 0 fits on the disk
+        (compactions.py). Returns whether any file was moved.
+        """
         has_shrunk = False
         while self._compactions.should_shrink_level_0():
             is_ready = self._compactions.empty_upper_levels()
@@ -524,10 +544,13 @@ class LsmEngine:
             self._compactions.start_if_room()
 
     def _reopen(self, pause: bool, while_closed: Callable[[], None] = lambda: None) -> None:
-        """Closes the database, calls `while_closed`, and opens it again. With `pause`, automatic compactions stay off.
+        """Closes the database, calls `while_closed`, and opens the database again. With `pause`, automatic compactions stay
+        off.
 
-        Deletions of ranges that were not flushed are lost, except those of dropped slots. If the database does not open for
-        writing, the error is raised, and the database serves reads until the next try.
+        Closing loses the range deletions that RocksDB has only in memory. The method repeats those that have removed hash
+        slots from this node. If the database does not open for writing, the method opens it read-only, and raises the error.
+        Without closing anything, it raises OSError if the disk is full, and TimeoutError if other threads keep using the
+        database.
         """
         if free_bytes(self._path) < _REOPEN_BYTES:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -551,9 +574,11 @@ class LsmEngine:
 
     @contextmanager
     def _noting_damage(self) -> Iterator[None]:
-        """Notes the damaged SSTables that an error of the `with` block names, and raises the error again.
+        """Catches an error of the `with` block, adds the damaged SSTables that the error names to `damage`, and raises the
+        error again.
 
-        After a compaction has met damage, each write repeats its error.
+        This also reveals damage that a background compaction has met, because RocksDB repeats the compaction's error on each
+        later write.
         """
         try:
             yield
@@ -565,7 +590,9 @@ class LsmEngine:
 
     @contextmanager
     def _reading(self) -> Iterator[None]:
-        """Holds the shared lock during the `with` block, and turns any error in it into ReadFailed."""
+        """Keeps other threads from reopening the database during the `with` block, and turns any error of the block into
+        ReadFailed.
+        """
         try:
             with self._lock:
                 yield
@@ -604,7 +631,9 @@ class LsmEngine:
                 config.unlink()
 
     def _read_meta(self) -> tuple[int, int, int]:
-        """Loads the lost ranges, and returns the last flush's log position, its greatest timestamp, and `btree_position`."""
+        """Returns the `position`, `stamp` and `btree_position` that the last flush has stored. Also loads the lost ranges
+        into `damage`.
+        """
         try:
             (meta,) = self.get_many([_META_KEY])
             if meta.startswith(FORMAT.to_bytes(2)):
@@ -644,9 +673,10 @@ class LsmWriter:
             self._write(records)
 
     def replacement(self) -> BatchWriter | None:
-        """Times one sync, and returns a BatchWriter to replace this writer if the disk is slow. Otherwise returns None.
+        """Times one fsync, and returns a BatchWriter to replace this writer if the disk is slow. Otherwise returns None.
 
-        The disk is slow if the sync takes longer than _SLOW_SYNC_S, and longer than to write all rows as a batch would.
+        The disk counts as slow if the fsync takes longer than both _SLOW_SYNC_S and the estimated time that a BatchWriter
+        needs for all rows.
         """
         began_s = perf_counter()
         with _flushing():
@@ -684,12 +714,13 @@ class LsmWriter:
                 del writer[key]
 
     def _ends_range(self, records: Sequence[tuple[bytes, bytes]]) -> bool:
-        """Returns whether a new SSTable should begin with `records`, because they are the flush's first rows of the summaries
-        (Merkle trees, counts and expiry index), which sort behind all records.
+        """Returns whether `records` should begin a new SSTable. Call it for all rows of the flush in order, because it tracks
+        their hash slots.
 
-        A new file begins only if the flush has had many records of few slots, as when slots move (T4). The file of these
-        records then overlaps few others, and RocksDB puts it into a deep level at once. To tell that, each call with ordinary
-        records notes their slots.
+        A flush has the rows of data first, and then the rows of metadata (Merkle trees, key counts and expiry index). The
+        result is True only for the first rows of metadata, and only if the data was large and came from a narrow range of
+        slots. That happens when slots move to this node (T4). Without the metadata, the file with the data overlaps few other
+        files, so RocksDB puts it into a deep level at once.
         """
         if not records or records[0][0] < SUMMARY_KEYS:
             self._slots += [int.from_bytes(key[:2]) for key, _ in (*records[:1], *records[-1:])]
@@ -743,9 +774,11 @@ def _flushing() -> Iterator[None]:
 
 @contextmanager
 def _links_to(path: Path) -> Iterator[str]:
-    """Provides a temporary directory with symbolic links to the files of an engine, without its config file.
+    """Provides a temporary directory with symbolic links to the files of the RocksDB in `path`, except rocksdict's config
+    file.
 
-    rocksdict writes its config even where it should only read.
+    The library rocksdict writes its config file even when it opens a database read-only. Opening the temporary directory
+    instead leaves `path` unchanged.
     """
     with TemporaryDirectory(prefix="ringwise-") as directory:
         for file in path.absolute().glob("*"):
@@ -755,7 +788,7 @@ def _links_to(path: Path) -> Iterator[str]:
 
 
 def _tables_in(path: Path) -> set[str]:
-    """Returns the names of the SSTables that the manifest in a directory lists."""
+    """Returns the file names of the SSTables that RocksDB's manifest in the directory `path` lists."""
     options = _options(Cache(_SECOND_CACHE_BYTES), _SECOND_FILES_MAX)
     options.set_skip_stats_update_on_db_open(True)  # It would read from the files.
     with _links_to(path) as links, closing(Rdict(links, options, {"default": options}, AccessType.read_only())) as db:

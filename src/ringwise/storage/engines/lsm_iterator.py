@@ -67,7 +67,7 @@ class ReadAhead:
         return end
 
     def levels(self) -> Levels:
-        """Returns the SSTables of the present version."""
+        """Returns the SSTables that the database has now, by level."""
         if (version := self.version) != self._listed[0]:
             path = self.db.path()
             tables = (
@@ -95,8 +95,8 @@ class LsmIterator:
     def __init__(self, ahead: ReadAhead, end: bytes, reads_much: bool = False) -> None:
         """Makes the iterator, and reads nothing yet.
 
-        With `reads_much`, each seek reads far ahead. For a caller that reads many rows, one long stretch is cheaper than many
-        short ones, even if it has rows that are skipped.
+        With `reads_much`, each `seek` begins a long stretch. For a caller that reads many rows, one long stretch is cheaper
+        than many short ones, even if the caller skips some of its rows.
         """
         self._ahead = ahead
         self._first_bytes = BYTES_MAX // 2 if reads_much else FIRST_BYTES
@@ -119,7 +119,10 @@ class LsmIterator:
         return True
 
     def close(self) -> None:
-        """Releases RocksDB's iterator. The database cannot close while an iterator exists, as in the traceback of an error."""
+        """Releases RocksDB's iterator, because the database cannot close while an iterator exists.
+
+        Without this call, the traceback of an error could keep the iterator alive.
+        """
         vars(self).clear()
 
     def _begin(self, start: bytes, size_bytes: int) -> None:

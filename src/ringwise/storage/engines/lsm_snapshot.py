@@ -22,9 +22,10 @@ _NO_LINKS = {errno.EXDEV, errno.ENOTSUP, errno.EPERM}
 
 
 def link_snapshot(source: Path, directory: Path, tables_in: Callable[[Path], Collection[str]]) -> None:
-    """Makes `directory` a durable database with what `source` has flushed. Compactions may run meanwhile. Raises OSError.
+    """Creates `directory` as a durable copy of the RocksDB in `source`, with hard links to the SSTables. Raises OSError.
 
-    `tables_in` returns the names of the SSTables that the manifest in a directory lists.
+    The copy has only the rows that RocksDB has flushed. Compactions may run in `source` meanwhile. `tables_in` gets a
+    directory, and returns the names of the SSTables that RocksDB's manifest there lists.
     """
     directory.mkdir()
     manifest = None
@@ -47,7 +48,7 @@ def link_snapshot(source: Path, directory: Path, tables_in: Callable[[Path], Col
 
 
 def _manifest_of(source: Path) -> tuple[str, bytes]:
-    """Returns the name and the content of the present manifest."""
+    """Returns the file name and the content of the current manifest of the RocksDB in the directory `source`."""
     while True:
         name = (source / _CURRENT).read_text().strip()
         try:

@@ -56,8 +56,11 @@ class _Entry(msgspec.Struct, gc=False):
 
 
 class MemoryBucket:
-    """Keeps the compressed records of one `memory` bucket, and chooses the entries to evict. A flushed bucket gets a new
-    object.
+    """Keeps the compressed records of one bucket with the engine `memory`, which is a cache, and chooses the entries to
+    evict.
+
+    The entries are spread over several dictionaries, the *shards*, and several hash slots share one shard. A key without an
+    entry may still be in the *rest of the store*: the memtable and the disk. FLUSHDB replaces this object by a new one.
     """
 
     def __init__(self, rules: BucketRules, is_empty: bool, to_train: list[MemoryBucket]) -> None:
@@ -83,7 +86,7 @@ class MemoryBucket:
         return None if self.has_other_rows[slot] or slot >= self.loaded_upto >> POSITION_BITS else b""
 
     def row_keys(self, slot: int) -> list[bytes]:
-        """Returns the row keys of a slot, mixed with those of the other slots in its shard."""
+        """Returns the keys of all entries in the shard of `slot`. The list includes keys of the other slots in that shard."""
         return list(self._shards[slot % SHARDS])
 
     def use(self, slot: int, row_key: bytes) -> None:
@@ -98,8 +101,8 @@ class MemoryBucket:
     def put(self, slot: int, row_key: bytes, record: bytes) -> None:
         """Stores the record as the key's entry, and notes a use of the key.
 
-        The record b"" removes the entry. So does a linearizable record, which must never be evicted, and is kept by the rest
-        of the store.
+        The record b"" removes the entry instead. The record of a linearizable key also removes the entry. Such a key must
+        never be evicted, so only the rest of the store keeps it.
         """
         shard = self._shards[slot % SHARDS]
         entry = shard.get(row_key)
@@ -150,7 +153,10 @@ class MemoryBucket:
 
 
 class MemoryEngine:
-    """The `memory` buckets of one store."""
+    """Keeps one store's buckets with the engine `memory`. These are caches that have all their records in memory.
+
+    Their records are also flushed to disk. That copy is the bucket's *snapshot*, which is loaded after a restart.
+    """
 
     def __init__(
         self,
@@ -173,9 +179,10 @@ class MemoryEngine:
         self._loading = 0  # the listing and the reads of a page that are under way
 
     def set_buckets(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:
-        """Sets which `memory` buckets exist, and their rules, by prefix. The other buckets are freed in the background.
+        """Sets which `memory` buckets exist. `rules` maps the key prefix of each bucket to the bucket's settings.
 
-        A new bucket loads its snapshot from the disk, unless it is among the `fresh` ones, which have no rows yet.
+        A bucket that is missing from `rules` is freed in the background. A newly listed bucket loads its snapshot, unless its
+        prefix is in `fresh`, which names the buckets that have no rows yet.
         """
         self._ended += [self.buckets.pop(prefix) for prefix in list(self.buckets) if prefix not in rules]
         for prefix, each in rules.items():
@@ -186,17 +193,16 @@ class MemoryEngine:
         self._to_load = [prefix for prefix, each in reversed(self.buckets.items()) if each.loaded_upto < POSITIONS_END]
 
     def put_many(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        """Stores rows that all belong to one bucket. It does nothing if that is no `memory` bucket."""
+        """Stores rows that all belong to one bucket. Does nothing if that bucket does not have the engine `memory`."""
         if row_keys and (bucket := self.buckets.get(row_keys[0][:BUCKET_BYTES])):
             for slot, row_key, record in zip(slots, row_keys, records, strict=True):
                 bucket.put(slot, row_key, record)
 
     def as_logged(self, chunk: bytes) -> bytes:
-        """Returns a chunk of writes as the commit log is to store it: each write to a `memory` bucket whose logging is off is
-        replaced by a removal of its key.
+        """Returns the encoded batch of writes `chunk` as the commit log is to store it.
 
-        So a crash loses such a key, rather than bringing an old value back. Linearizable keys are still logged with their
-        records.
+        Each write to a `memory` bucket whose logging is off is replaced by a removal of the key. So a crash loses such a key,
+        and does not bring an old value back. Writes to linearizable keys are still logged with their records.
         """
         if not any(prefix in chunk for prefix in self.unlogged):
             return chunk
@@ -217,7 +223,11 @@ class MemoryEngine:
         return bool(self._ended or self._to_load)
 
     def background(self) -> None:
-        """Frees a part of an emptied bucket, has dictionaries trained, and loads the next page of a snapshot."""
+        """Does a small portion of each kind of background work.
+
+        It frees some entries of a bucket that was removed or emptied. It has a worker thread train compression dictionaries.
+        It begins to load the next rows of a snapshot.
+        """
         if self._ended:
             ended = self._ended[-1]
             for entry in ended.entries[: -FREE_ENTRIES - 1 : -1]:

@@ -15,14 +15,14 @@ UNIT_BYTES = 512 * 1024  # smaller records are limited by their number
 
 
 class RecordSizes:
-    """Remembers the size of the largest record that each slot has had, as one byte in units of UNIT_BYTES."""
+    """A table with the size of the largest record that each hash slot has had. Each size is one byte, in units of UNIT_BYTES."""
 
     def __init__(self, saved: bytes = b"") -> None:
         self._units = bytearray(saved.ljust(ALL_SLOTS, b"\0"))
         self.has_large = any(saved)
 
     def encode(self) -> bytes:
-        """Returns the table as a flush stores it, or b"" if no record was large."""
+        """Returns the table as bytes for the storage engine to save. Returns b"" if no record has reached UNIT_BYTES."""
         return bytes(self._units.rstrip(b"\0"))
 
     def note(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
@@ -37,7 +37,11 @@ class RecordSizes:
         return self._units[_slot_of(key)] > 0
 
     def first_of(self, keys: Sequence[bytes]) -> Sequence[bytes]:
-        """Returns the first keys to read in one call: up to the key with which the records may reach READ_BYTES."""
+        """Returns as many of the first `keys` as one read of the storage engine should fetch.
+
+        Each record is assumed to be as large as the largest in its slot. The result ends with the key at which the total
+        reaches READ_BYTES.
+        """
         left = READ_BYTES // UNIT_BYTES
         for count, key in enumerate(keys if self.has_large else (), 1):
             left -= self._units[_slot_of(key)]

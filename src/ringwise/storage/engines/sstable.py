@@ -30,8 +30,8 @@ _UNREADABLE = OSError, IndexError, ValueError, OverflowError, struct_error, zsta
 def read_blocks(path: str, start: bytes, size_bytes: int) -> bytes | None:
     """Reads the SSTable's blocks from the key `start` on into the page cache: about `size_bytes`, and at least two blocks.
 
-    Returns a greater key below which an iterator needs no other block. Returns None if the file has no further blocks, or
-    cannot be read.
+    Returns a key behind `start` up to which an iterator can now advance without reading the disk. Returns None if the read
+    has reached the end of the file, or has failed.
     """
     with suppress(*_UNREADABLE), _opened(path) as file:
         top = _top_level(path)
@@ -56,10 +56,12 @@ def read_whole(path: str) -> None:
 
 
 class _Index:
-    """A block of the index. An entry has the place of a block, and a key from the last one of that block to the next one.
+    """One block of an SSTable's index. It has `count` entries, each of which points to another block of the file.
 
-    entry      0 | length of the key | key | offset | size        numbers of variable length
-    the end    where each entry begins, u32 | their number, u32
+    An entry has the offset and the size of its block, and a key that separates that block from the next one. The layout is:
+
+        entry      0 | length of the key | key | offset | size        numbers of variable length
+        the end    where each entry begins, u32 | their number, u32
     """
 
     def __init__(self, block: bytes) -> None:
@@ -69,7 +71,7 @@ class _Index:
         self.count: int = count if self._starts_at > 0 else 0  # a file may have only removed ranges
 
     def find(self, key: bytes) -> int:
-        """Returns the number of the block that would have the key, or `count` if the key is behind all blocks."""
+        """Returns the number of the entry whose block would have the key, or `count` if the key is behind all blocks."""
         return bisect_left(range(self.count), key, key=self.key)
 
     def key(self, number: int) -> bytes:
@@ -129,14 +131,20 @@ def _decode_index(stored: bytes) -> _Index:
 
 
 def _extent(data: bytes, at: int) -> tuple[tuple[int, int], int]:
-    """Decodes the block handle at index `at` of `data`. Returns the block's (begin, end) in the file, and the index behind it."""
+    """Decodes the RocksDB block handle (an offset and a size) that begins at `data[at]`.
+
+    Returns the block's (begin, end) in the file, and the index in `data` that follows the handle.
+    """
     offset, at = _number(data, at)
     size, at = _number(data, at)
     return (offset, offset + size + _TRAILER_BYTES), at
 
 
 def _number(data: bytes, at: int) -> tuple[int, int]:
-    """Decodes the varint at index `at` (seven bits in each byte, the lowest first). Returns it, and the index behind it."""
+    """Decodes the varint that begins at `data[at]`. Returns the number, and the index in `data` that follows the varint.
+
+    A varint has seven bits of the number in each byte, the lowest bits first.
+    """
     number = shift = 0
     while data[at] & 0x80:
         number = number | (data[at] & 0x7F) << shift
@@ -146,9 +154,9 @@ def _number(data: bytes, at: int) -> tuple[int, int]:
 
 
 def _from_lz4(data: bytes, at: int) -> bytes:
-    """Decompresses the LZ4 block that begins at index `at`, up to about _INDEX_BYTES_MAX.
+    """Decompresses the LZ4 block that begins at `data[at]`. The output stops at about _INDEX_BYTES_MAX bytes.
 
-    Such a block is a series of literal bytes, each followed by a copy of earlier bytes.
+    An LZ4 block alternates between literal bytes and instructions to copy earlier output.
     """
     plain = bytearray()
     while len(plain) <= _INDEX_BYTES_MAX:

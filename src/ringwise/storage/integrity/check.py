@@ -40,9 +40,10 @@ class Finding:
 
 
 def check_directory(path: Path, progress: Progress) -> list[Finding]:
-    """Checks a data directory, a backup, or the snapshot of one node.
+    """Looks for damage in a data directory, a backup, or the snapshot of one node. Returns a report on each checked part.
 
-    Raises StorageError, TopologyTooNew or PermissionError if it cannot tell, for example because a node runs on the directory.
+    `progress` is called with the hash slot that is being read. Raises StorageError, TopologyTooNew or PermissionError if the
+    check is impossible, for example because a node runs on the directory.
     """
     for file in path.rglob("*"):  # an engine would report it as damage
         if file.name != "lost+found" and not os.access(file, os.R_OK):
@@ -60,10 +61,11 @@ def check_directory(path: Path, progress: Progress) -> list[Finding]:
 
 @contextmanager
 def _checking(findings: list[Finding], part: str, remedy: str) -> Iterator[Finding]:
-    """Appends a finding for `part`, and yields it to the `with` block.
+    """Appends a new `Finding`, the report on one `part` of a directory, to `findings`. Yields that finding to the `with`
+    block.
 
-    If the block raises an error that shows damage, the finding gets its text and the `remedy`, and the caller goes on to
-    check the other parts.
+    If the block raises an error that shows damage, the error's message and `remedy` are stored in the finding. The error is
+    then suppressed, so that the caller goes on to check the other parts.
     """
     finding = Finding(part)
     findings.append(finding)

@@ -28,9 +28,12 @@ def damaged_tables(error: BaseException) -> frozenset[int]:
 
 
 class Damage:
-    """Records an engine's damaged files, and the ranges of keys that were lost with them.
+    """Records a storage engine's damaged files, and its *lost ranges*: the ranges of keys whose rows were in damaged blocks.
 
-    Several threads use it, so its values are replaced, and never changed in place.
+    A key that is not found in a lost range is unknown, and must not count as absent. Hints (of hinted handoff) are the
+    exception, because no other replica could restore them.
+
+    Several threads use this object, so the values of its attributes are replaced, and never changed in place.
     """
 
     def __init__(self) -> None:
@@ -53,21 +56,29 @@ class Damage:
         return any(each.covers(key) for each in self.lost)
 
     def check_records(self, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        """Raises BlockDamaged if a key that a read has found absent lies in a lost range. Hints are exempt."""
+        """Raises BlockDamaged if a read has found no record for a key that lies in a lost range. The keys of hints never
+        raise.
+
+        `records` has the read's result for each of the `keys`, with b"" for a key that was not found.
+        """
         for key, record in zip(keys, records, strict=True) if self.lost else ():
             if not record and not key.startswith(HINTS.prefix, 2):
                 self.check_range(key, key + b"\0")
 
     def check_range(self, start: bytes, end: bytes) -> None:
-        """Raises BlockDamaged if the storage keys start <= key < end overlap a lost range of records."""
+        """Raises BlockDamaged if the keys start <= key < end overlap a lost range. A range that had only metadata does not
+        count.
+        """
         for each in self.lost:
             if start < each.end and each.start < end and each.slots:
                 raise _unknown(each)
 
     def check_walk(self, live: Collection[bytes], start: int, end: int, wanted: bytes) -> None:
-        """Raises BlockDamaged if a listing of the positions start <= position < end covers a wanted slot with lost records.
+        """Raises BlockDamaged if a scan with `Engine.rows` touches a hash slot that overlaps a lost range.
 
-        The arguments are those of `Engine.rows`. A listing of hints alone never fails.
+        The scan goes from `start` up to `end`, which are numbers made of a slot and a key's hash. `wanted` has a nonzero byte
+        for each scanned slot; b"" means all slots. `live` has the key prefixes of the scanned buckets. A scan that reads only
+        hints never raises.
         """
         if self.lost and any(prefix != HINTS.prefix for prefix in live):
             first, last = slots_of_range(start, end)

@@ -29,9 +29,11 @@ SLOTS_AT_ONCE = 1024
 
 
 class Healing:
-    """Has damaged files salvaged, and tracks the lost ranges until other owners have refilled them.
+    """Repairs a store whose storage engine has damaged files.
 
-    It implements `Losses` (core/local/lost_range.py) for one store.
+    First, a *salvage* removes the damaged files, and keeps their readable rows. The ranges of keys that were unreadable are
+    the *lost ranges*. Then a *refill* fetches the rows of each lost range from other replicas. The class implements `Losses`
+    (core/local/lost_range.py).
     """
 
     def __init__(
@@ -81,8 +83,10 @@ class Healing:
         self._end_after_flush(self._noticed, lost)
 
     def step(self, is_flushing: bool) -> None:
-        """Does the next short step of healing, if any: starts the salvage of damaged files, or prepares the refill of lost
-        ranges.
+        """Does the next small piece of the repair, if any is due: starts a salvage, or continues to prepare the refill of
+        lost ranges.
+
+        No salvage starts while `is_flushing` says that a flush of the memtable runs.
         """
         damage = self._damage
         self.is_preparing = False
@@ -121,10 +125,12 @@ class Healing:
         )
 
     def _prepare_refill(self) -> Iterator[None]:
-        """Prepares each lost range for its refill by other owners, in short steps, and adds it to `to_refill`.
+        """Prepares each lost range for its refill, and then adds the range to `to_refill`. This generator yields after each
+        small piece of work.
 
-        It writes the cached records of the range again, and marks the summaries of its slots as unknown. These slots cannot
-        be listed, so their summaries stay unknown until the range is refilled.
+        It marks the Merkle trees and key counts of the range's hash slots as unknown. They stay unknown until the refill is
+        complete, because computing them needs a scan, and a scan of a lost range fails. It also copies the range's cached
+        records into the memtable, so that a flush stores them again.
         """
         for lost in self._damage.lost:
             has_summaries = lost.end > SUMMARY_KEYS

@@ -57,9 +57,10 @@ def check_manifest(file: Path) -> None:
 
 
 def without_tables(manifest: bytes, levels: Mapping[int, int], next_number: int) -> bytes:
-    """Returns the manifest with one more edit, which removes SSTables.
+    """Returns the bytes of a RocksDB manifest with an appended edit that removes some SSTables from the database.
 
-    `levels` has the level of each SSTable to remove, by its number. New files get numbers from `next_number` on.
+    `levels` maps the file number of each SSTable to remove to that SSTable's level. The edit also makes RocksDB number new
+    files from `next_number` on.
     """
     numbers = [_NEXT_FILE_NUMBER, next_number]
     for number, level in sorted(levels.items()):
@@ -68,9 +69,10 @@ def without_tables(manifest: bytes, levels: Mapping[int, int], next_number: int)
 
 
 def with_oldest_in_level_1(manifest: bytes) -> bytes | None:
-    """Returns the manifest with one more edit, which moves the oldest SSTable of level 0 into level 1. That level must be empty.
+    """Returns the bytes of a RocksDB manifest with an appended edit that moves the oldest SSTable of level 0 into level 1.
 
-    Returns None if level 0 is empty, or if the manifest has a tag of a later RocksDB.
+    Level 1 must be empty. Returns None if level 0 is empty, or if the manifest has a kind of field that this parser does not
+    know.
     """
     tables = [each for each in _listed_in(manifest) or () if each.level == 0]
     if not tables:
@@ -82,14 +84,15 @@ def with_oldest_in_level_1(manifest: bytes) -> bytes | None:
 
 
 def manifest_in(directory: Path) -> Path:
-    """Returns the path of the present manifest of a database."""
+    """Returns the path of the current manifest file of the RocksDB in `directory`."""
     return directory / (directory / "CURRENT").read_text().strip()
 
 
 def tables_in(manifest: bytes) -> list[Table] | None:
-    """Returns the SSTables that a manifest lists, each with its file name as its path.
+    """Returns the SSTables that the bytes of a RocksDB manifest list. The `path` of each result is only a file name.
 
-    Returns None if the manifest is cut short or damaged, or has a tag of another RocksDB.
+    Returns None if the manifest cannot be parsed, because it is cut short or damaged, or has an unknown kind of field. The
+    manifest's checksums are not verified.
     """
     try:
         listed = _listed_in(manifest)
@@ -107,7 +110,10 @@ def _table_of(listed: _Listed) -> Table:
 
 
 def _listed_in(manifest: bytes) -> list[_Listed] | None:
-    """Returns all SSTables, or None if a tag is unknown. RocksDB must have written the manifest to its end."""
+    """Returns the SSTables that the bytes of a RocksDB manifest list, or None if the manifest has an unknown kind of field.
+
+    The manifest must not end in a half-written edit.
+    """
     tables: dict[tuple[int, int], _Listed] = {}
     fields = b"".join(_parts(manifest))
     stream = BytesIO(fields)
@@ -133,7 +139,7 @@ def _listed_in(manifest: bytes) -> list[_Listed] | None:
 
 
 def _parts(manifest: bytes) -> Iterator[bytes]:
-    """Yields the payload of each record in the manifest, without its header."""
+    """Yields the payload of each record in a RocksDB manifest, without the record's header."""
     for start in range(0, len(manifest), BLOCK_BYTES):
         block = BytesIO(manifest[start : start + BLOCK_BYTES])
         while len(header := block.read(_header.size)) == _header.size:
@@ -142,9 +148,11 @@ def _parts(manifest: bytes) -> Iterator[bytes]:
 
 
 def _read_description(stream: BytesIO) -> int:
-    """Reads past the description of a new file in a manifest edit, and returns the file's epoch.
+    """Reads past the description of a new SSTable in a RocksDB manifest. Returns the SSTable's *epoch*, a number that is
+    higher for a file with newer rows.
 
-    The description has the size, the bounds of the keys and of the sequence numbers, and tagged fields.
+    The description has the file's size, its first and last key, its lowest and highest sequence number, and further tagged
+    fields. The epoch is one of the tagged fields.
     """
     for read in _read_number, _read_string, _read_string, _read_number, _read_number:
         read(stream)
@@ -187,7 +195,10 @@ def _varint(number: int) -> bytes:
 
 
 def _checksum(data: bytes) -> int:
-    """Returns the CRC-32C of the data, masked as RocksDB stores it. An edit has few bytes, so no lookup table is needed."""
+    """Returns the CRC-32C of the data, with the rotation and the offset that RocksDB applies before it stores a CRC.
+
+    The function works bit by bit, without a lookup table, because its callers pass only a few bytes.
+    """
     crc = _U32
     for byte in data:
         crc ^= byte

@@ -40,9 +40,11 @@ Row = tuple[bytes, bytes]  # b"" removes the key
 
 
 class Salvage:
-    """One attempt to replace a damaged RocksDB by a copy that has all readable rows, but not the damaged files.
+    """One attempt to replace a damaged RocksDB, the *original*, by a *copy* that has all readable rows, but not the damaged
+    files.
 
-    Its methods raise OSError, EngineDamaged, and the bare Exception of rocksdict.
+    The attribute `lost` collects the *lost ranges*: the ranges of keys in which the original cannot be read. The methods
+    raise OSError, EngineDamaged, and the bare Exception of rocksdict.
     """
 
     def __init__(self, original: Rdict, path: Path, directory: Path, options: Options) -> None:
@@ -54,9 +56,10 @@ class Salvage:
         self._options = options
 
     def prepare(self, tables: frozenset[int], meta: Callable[[list[LostRange]], Mapping[bytes, bytes]]) -> None:
-        """Makes the copy of the database without the SSTables with these numbers, and without others that prove damaged.
+        """Makes the copy. It leaves out the SSTables whose file numbers are in `tables`, and any others that prove damaged
+        meanwhile.
 
-        `meta` gets the lost ranges, and returns the meta rows that the copy has to store.
+        The function `meta` is called with the lost ranges, and returns rows of metadata to add to the copy.
         """
         while True:
             try:
@@ -68,7 +71,9 @@ class Salvage:
                 tables |= damaged_tables(error)
 
     def install(self) -> None:
-        """Puts the copy in the place of the original, which is closed. RocksDB deletes the files that are left over."""
+        """Puts the copy in the place of the original, which must be closed. RocksDB later deletes the original's files that
+        the copy does not use.
+        """
         for file in (*self._directory.glob("*.sst"), manifest_in(self._directory)):
             target = self._path / file.name
             if not (target.exists() and target.samefile(file)):
@@ -118,7 +123,10 @@ class Salvage:
         return spans
 
     def _differences(self, copy: Rdict, start: bytes, end: bytes) -> Iterator[Row]:
-        """Yields the (key, value) rows that make the copy equal to the original from `start` to `end`. The value b"" deletes."""
+        """Yields the (key, value) writes that make the copy equal to the original for the keys from `start` up to `end`.
+
+        A write with the value b"" deletes its key.
+        """
         originals = self._readable_rows(start, end)
         behind_all = (end, b"")
         original = next(originals, behind_all)
@@ -137,7 +145,8 @@ class Salvage:
     def _look_up(self, key: bytes) -> bytes:
         """Returns the original's value for a key in a lost range, or b"" if the key is absent or cannot be read.
 
-        The read can succeed if a higher level has the key, or if the filter of the damaged file rules it out.
+        Such a read can succeed without the damaged block: a newer SSTable may have the key, or the damaged file's Bloom
+        filter may show that the key is not in that file.
         """
         try:
             (value,) = self._original.get([key]) or []
@@ -167,7 +176,7 @@ class Salvage:
     def _end_of_damage(self, start: bytes, end: bytes) -> bytes:
         """Returns the first key behind `start` from which the original can be read again, or `end` if there is none.
 
-        The search treats keys as numbers: its steps double, and then halve.
+        The method treats keys as numbers, and does an exponential search followed by a binary search.
         """
         low, last = (int.from_bytes(key[:_PREFIX_BYTES].ljust(_PREFIX_BYTES, b"\0")) for key in (start, end))
         high = last

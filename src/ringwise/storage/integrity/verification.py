@@ -35,14 +35,20 @@ StoredRow = tuple[bytes, int, bytes, bytes]  # storage key, slot, row key, recor
 
 
 def open_to_read(path: Path) -> Engines:
-    """Opens the engines of a snapshot or of a stopped node read-only, with small caches. Raises StorageError."""
+    """Opens the storage engines in `path` read-only, with small caches. Raises StorageError.
+
+    `path` is a snapshot, or the data directory of a stopped node.
+    """
     engine = Engines(path, BLOCK_CACHE_BYTES, read_only=True)
     engine.pages.cache.resize(PAGE_CACHE_BYTES)
     return engine
 
 
 class Verification:
-    """Reads and checks the records of an engine in one pass. The attributes describe the rows that were read so far."""
+    """Reads and checks the records of a storage engine in one pass. The attributes describe the rows that were read so far.
+
+    A large collection is stored as a *head* row and further rows, its *pages*, which have its members.
+    """
 
     def __init__(
         self,
@@ -51,10 +57,11 @@ class Verification:
         *,
         live: Container[bytes] | None = None,
     ) -> None:
-        """Sets up the pass, which `pages` runs.
+        """Sets up the pass. Nothing is read until the caller iterates over the method `pages`.
 
-        Only the rows with the prefixes in `buckets` count; None means all. The pages of large collections are checked, too,
-        but only in the `live` buckets; None means all. After a FLUSHDB, pages may be purged before their head.
+        `buckets` has the key prefixes of the buckets whose rows are counted and yielded. `live` has the prefixes of the
+        buckets in which the pages of large collections are checked, too. For both, None means all buckets. Leave a bucket
+        that FLUSHDB has emptied out of `live`, because its pages may be deleted before their heads.
         """
         self.records = 0
         self.root = 0  # of the Merkle tree over all slots
@@ -74,13 +81,16 @@ class Verification:
 
     @property
     def contents(self) -> bytes:
-        """Returns the encoded table of contents of the rows so far: a hash for each bucket in each slot (contents.py)."""
+        """Returns an encoded table of contents for the rows that were read so far. The table has one hash for the rows of
+        each bucket in each hash slot (contents.py).
+        """
         return bytes(self._entries) + self._last_entry()
 
     def pages(self) -> Iterator[list[StoredRow]]:
-        """Yields the intact rows as short lists, in ascending order.
+        """Runs the pass, and yields the intact rows as short lists, in ascending order.
 
-        Damaged rows are described in `damage` instead. A list may be empty, which lets the caller pause.
+        For a damaged row, a message is added to the list `damage` instead. A yielded list may be empty, only to let the
+        caller pause.
         """
         while self._start < _END:
             try:
@@ -102,9 +112,9 @@ class Verification:
             yield rows
 
     def _read_pages(self, row_key: bytes, record: bytes) -> Iterator[list[StoredRow]]:
-        """Reads all pages of a large collection, and adds a note to `damage` if a page is damaged or missing.
+        """Reads all pages of a large collection, and adds a message to the list `damage` if a page is damaged or missing.
 
-        It yields empty lists, only to let the caller pause.
+        This generator yields empty lists, only to let the caller pause.
         """
         snapshot = snapshot_in(record) if self._live is None or row_key[:BUCKET_BYTES] in self._live else None
         try:
@@ -144,7 +154,11 @@ class Verification:
 
 
 def count_summaries(engine: Engine) -> int:
-    """Reads all stored rows of the summaries (S9), and returns their number. Raises ReadFailed."""
+    """Reads all rows in which the engine stores its Merkle trees, key counts and expiry index (S9). Returns the number of
+    these rows.
+
+    Raises ReadFailed.
+    """
     count = 0
     start = SUMMARY_KEYS
     while page := engine.summaries(start, b"\xff", PAGE_ROWS_MAX):

@@ -49,7 +49,11 @@ class Recovery(NamedTuple):
 
 
 class CommitLog:
-    """The open log of one data directory."""
+    """The open commit log of one data directory.
+
+    The log is a series of files, its *segments*. Each entry has one *chunk*, an encoded batch of writes. A *position* is a
+    byte offset in the whole log, counted across all segments. A *worker* is a thread beside the event loop.
+    """
 
     def __init__(
         self,
@@ -60,7 +64,11 @@ class CommitLog:
         on_failed: Callable[[BaseException], None],
         segment_bytes: int,
     ) -> None:
-        """Replays the chunks from position `flushed` on, cuts off a torn end, and begins a new segment."""
+        """Opens the log, calls `replay` with each chunk from the position `flushed` on, and begins a new segment.
+
+        If a crash has left half-written entries at the end of the log, they are cut off. `on_failed` is called with the error
+        when a later operation on the log's files fails.
+        """
         self._disk = disk
         self._worker = worker
         self._on_failed = on_failed
@@ -118,9 +126,10 @@ class CommitLog:
         return position
 
     def end_segment(self) -> None:
-        """Switches to the next segment, so that a flush of all writes so far can free the present segment.
+        """Switches to the next segment, so that the present segment can be removed after the next flush of the memtable.
 
-        If the next file is not ready, it only has that file created. An empty segment is not ended.
+        If the file of the next segment does not exist yet, the method only has a worker create that file, and does not
+        switch. It does not switch either if the present segment is empty.
         """
         if self._next is None:
             if not self._creating:
@@ -131,7 +140,9 @@ class CommitLog:
             self.sync()
 
     def resume(self) -> bool:
-        """Appends the chunks that wait since the disk was full, if there are any. Returns whether the log takes writes again."""
+        """Appends the chunks that `append` has kept because the disk was full, if there are any. Returns whether the log
+        accepts writes again.
+        """
         if self._unwritten is not None:
             chunks = self._unwritten
             self._unwritten = None
@@ -143,7 +154,8 @@ class CommitLog:
     def sync(self, start: StartSync | None = None) -> None:
         """Begins to sync everything that has been appended so far, unless a sync is under way or there is nothing to sync.
 
-        `start` can begin a sync without a thread. If it is None or declines, a worker runs the sync.
+        `start` is an optional function that has the kernel sync a file asynchronously. If `start` is None or returns False, a
+        worker runs the sync. A worker also runs the sync if an earlier segment is not synced yet.
         """
         if self._full_files:  # until they are synced and closed, their space cannot be freed
             is_due = self.failed is None or self.waits_for_room
@@ -159,7 +171,11 @@ class CommitLog:
             self._worker.submit(partial(_sync_all, [*full_files, self._file]), done)
 
     def cut(self, flushed: int) -> None:
-        """Has a worker remove the segments that end at or below `flushed`, the position up to which the engine has all writes."""
+        """Has a worker remove the segments that end at or below the position `flushed`, up to which the storage engine has
+        all writes.
+
+        The two newest files always stay.
+        """
         self._flushed = flushed
         names = []
         kept = 1 if self._next is not None else 2  # the two newest files stay
@@ -171,7 +187,7 @@ class CommitLog:
     def close(self) -> int:
         """Syncs and closes the log, and returns its end position. The worker must be idle.
 
-        Raises WritingEnded if a write or a sync has failed earlier, so that the log is incomplete.
+        Raises WritingEnded if an earlier write or sync has failed, because the log is incomplete then.
         """
         self._closed = True
         files = [*self._full_files, self._file]
@@ -188,10 +204,10 @@ class CommitLog:
         return self.position
 
     def _fail(self, error: BaseException, unwritten: list[bytes] | None = None) -> None:
-        """Makes the log refuse writes, and reports the error (S3).
+        """Makes the log refuse writes, and passes the error to the callback `on_failed` (S3).
 
-        If `unwritten` chunks are given, the disk is only full, and `resume` can append them later. Otherwise the failure is
-        final.
+        The caller passes `unwritten` chunks if the disk is merely full. `resume` can append these chunks later. Without
+        `unwritten`, the failure is final.
         """
         if self.failed is None or self.waits_for_room:
             self.failed = error
@@ -214,7 +230,7 @@ class CommitLog:
         return name, self._disk.open_append(name)
 
     def _begin_segment(self) -> None:
-        """Switches to the segment that is ready, and has a worker create the next segment."""
+        """Switches to the segment file that was created in advance, and has a worker create the file that follows."""
         assert self._next is not None
         name, self._file = self._next
         self._number += 1
@@ -260,7 +276,12 @@ def segments_of(disk: Disk) -> list[str]:
 
 
 def check_segments(disk: Disk) -> None:
-    """Raises LogMissing if a log that was open before has lost its newest writes. The replay finds other gaps."""
+    """Raises LogMissing if the commit log has no files, or if its second newest file is missing. Call it only for a log that
+    has been opened before.
+
+    The newest file is created in advance, so the second newest has the last writes. Gaps in older files are found when the
+    log is replayed.
+    """
     names = segments_of(disk)
     if not names:
         raise LogMissing("the commit log (files commit-*.log) is missing, and with it the last writes")
@@ -270,9 +291,10 @@ def check_segments(disk: Disk) -> None:
 
 
 def cut_at_gap(disk: Disk, flushed: int) -> None:
-    """Cuts the commit log off at its first gap, and so gives up all later entries, even synced ones (T8).
+    """Cuts the commit log off at its first missing or damaged entry. All later entries are discarded, even synced ones (T8).
 
-    It then adds two empty segments, so that `check_segments` accepts the log.
+    Damage below the log position `flushed` is ignored, because the storage engine has those writes. The function then adds
+    two empty log files, because `check_segments` requires the two newest files to exist.
     """
     names = segments_of(disk)
     read_log(disk, names, flushed, lambda _: None, repair=True, gives_up=True)
@@ -298,12 +320,15 @@ def read_log(
     repair: bool,
     gives_up: bool = False,
 ) -> tuple[Recovery, list[tuple[str, int]]]:
-    """Reads the named segments, and calls `replay` with the payload of each entry from position `flushed` up to the first
-    gap.
+    """Reads the commit log's files `names`, and calls `replay` with the payload of each entry from the log position `flushed`
+    on.
 
-    Returns what was found, and the segments with valid entries as (name, first position). With `repair`, it cuts a torn end
-    off the files, and syncs the rest. Raises LogDamaged if synced entries are lost, unless `gives_up` accepts that loss.
-    Raises LogUnreadable if `replay` cannot decode an entry.
+    The replay stops at the first missing or invalid entry. Returns a `Recovery`, which tells where the log ends, and a (name,
+    first position) pair for each file with valid entries. With `repair`, the function cuts off everything behind the last
+    valid entry that it has accepted, and syncs the files.
+
+    Raises LogDamaged if entries that had been synced are lost, or if bytes were inserted into a file or removed from it. With
+    `gives_up`, the log just ends at such damage. Raises LogUnreadable if `replay` cannot decode an entry.
     """
     sizes: dict[str, int] = {}
     starts: dict[str, int] = {}  # position of the first entry, by file

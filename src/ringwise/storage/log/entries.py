@@ -35,8 +35,10 @@ _fields = Struct(">4sIQQ")
 
 
 class Entry(NamedTuple):
-    """A valid entry of the commit log. It is *shifted* if bytes before it in its file were removed or inserted, so that its
-    log position does not fit its offset.
+    """A valid entry of the commit log. `offset` is its place in its file, and `position` is its place in the whole log.
+
+    An entry is *shifted* if bytes before it in its file were removed or inserted, so that its position does not fit its
+    offset.
     """
 
     offset: int  # in its segment
@@ -59,14 +61,18 @@ class Entry(NamedTuple):
 
 
 class _TornEntry(NamedTuple):
-    """Bytes that are no valid entry, but that a power cut may have left of one."""
+    """A *torn* entry of the commit log: bytes that are invalid, but that may be what a power cut has left of an entry."""
 
     offset: int
     position: int
     size: int | None  # It includes the header, and is None if the header is lost.
 
     def may_hold(self, entry: Entry, file_bytes: int) -> bool:
-        """Returns whether `entry`, which looks valid, is probably only a client's value inside the payload of this torn entry."""
+        """Returns whether `entry`, which looks valid, is probably no real entry, but part of a client's value inside this
+        torn entry.
+
+        `file_bytes` is the size of the log file.
+        """
         removed_bytes = entry.segment_start - (self.position - self.offset)
         if not removed_bytes or entry.end_offset == file_bytes:
             return False
@@ -86,10 +92,11 @@ def header(payload: bytes, position: int, synced: int) -> bytes:
 
 
 def read_entries(data: bytes, name: str, position: int = 0) -> Iterator[Entry]:
-    """Yields the valid entries of one segment file in order, even those whose log position does not fit their offset.
+    """Yields the valid entries in `data`, the content of one file of the commit log, in order. Invalid bytes are skipped.
 
-    Invalid bytes between or behind the entries are skipped. `position` is the log position at which the segment should begin,
-    which helps to recognize a first entry that a power cut has torn. Raises UnknownFormat.
+    Each entry states its own position in the whole log. An entry is yielded even if that position does not fit its place in
+    the file. `position` is the log position at which the file should begin. It helps to recognize a first entry that a power
+    cut has left half written. Raises UnknownFormat.
     """
     # If the entry is valid with our magic bytes, a bit of them has flipped.
     if data.startswith(MAGIC[:3]) and MAGIC[3:] < data[3:4] <= b"9" and not _entry_at(MAGIC + data[4:], 0):
@@ -102,10 +109,10 @@ def read_entries(data: bytes, name: str, position: int = 0) -> Iterator[Entry]:
 
 
 def _entry_behind_gap(data: bytes, offset: int, position: int) -> Entry | None:
-    """Returns the first valid entry behind the invalid bytes at `offset`, or None if there is none.
+    """Returns the first valid entry of the commit log behind the invalid bytes at `data[offset]`, or None if there is none.
 
-    `position` is the log position that an entry at `offset` should have. A client's value that only looks like an entry is
-    skipped.
+    `position` is the place in the whole log that corresponds to `offset`. The invalid bytes may be a half-written entry, and
+    a client's value in there may look like a valid entry. The function skips such a value.
     """
     torn = _torn_entry_at(data, offset, position)
     while (offset := data.find(MAGIC, offset + 1)) >= 0:
@@ -118,9 +125,11 @@ def _entry_behind_gap(data: bytes, offset: int, position: int) -> Entry | None:
 
 
 def _torn_entry_at(data: bytes, offset: int, position: int) -> _TornEntry | None:
-    """Returns the torn entry that a power cut may have left at `offset`, or None if the bytes there cannot be one.
+    """Describes the half-written entry of the commit log that a power cut may have left at `data[offset]`. Returns None if
+    the bytes there cannot be such an entry.
 
-    The header must either have the magic bytes and the expected `position`, or lie in a sector that was never written.
+    The bytes qualify if they begin with an entry's header that has the magic bytes and states the log position `position`.
+    They also qualify if the header would overlap a disk sector of zeros, which is how an unwritten sector reads.
     """
     if offset + HEADER_BYTES > len(data):
         return None

@@ -24,7 +24,10 @@ class LostLog(NamedTuple):
 
 
 def find_lost_log(disk: Disk, identity: Identity, engine: Engine) -> LostLog | None:
-    """Returns why a node cannot start with this commit log, or None if it can. It changes no file."""
+    """Checks whether the commit log on `disk` is missing or damaged, so that the node cannot start. It changes no file.
+
+    Returns the reason, and the time of the newest surviving write. Returns None if the log is usable.
+    """
     replay = Replay(engine, empty_tables())
     try:
         log = read_log(disk, segments_of(disk), engine.position, replay.apply, repair=False)[0]
@@ -36,9 +39,9 @@ def find_lost_log(disk: Disk, identity: Identity, engine: Engine) -> LostLog | N
 
 
 def give_up_log(disk: Disk, identity: Identity, engine: Engine) -> None:
-    """Cuts the commit log off at its first gap, and makes the next start accept the shorter log.
+    """Cuts the commit log off at its first missing or damaged entry, and makes the node's next start accept the shorter log.
 
-    If a crash interrupts it, it can be called again.
+    If a crash interrupts this function, it can safely be called again.
     """
     identity.forget_log()
     cut_at_gap(disk, engine.position)

@@ -38,9 +38,15 @@ from ringwise.storage.pages.reader import LOST, Fork
 
 
 class Replay:
-    """Rebuilds the memtable from the chunks of the commit log.
+    """Rebuilds the memtable from the commit log when a node starts. Each entry of the log is a *chunk*, an encoded batch of
+    writes.
 
-    It begins with the rows of a flush that a crash has left unfinished (S6), which are older than the log.
+    A write has a whole record, or only a change of an earlier record, its *base*. A change is a *delta* for a collection, and
+    a *patch* for a large string. A large value may be stored in pieces, its *pages*.
+
+    The replay begins with the rows of an *unfinished flush*, which a crash has left half written in the storage engine (S6).
+    These rows are older than the writes in the log. A *dropped* slot is a hash slot whose stored rows the node has discarded,
+    although the engine may still have them.
     """
 
     def __init__(
@@ -52,7 +58,8 @@ class Replay:
     ) -> None:
         """Puts the rows of an unfinished flush into `tables`, the memtable.
 
-        `is_dropped` tells which rows of the engine count as absent, because their slots were dropped (slot_drops.py).
+        `is_dropped` gets a slot and a key. It returns whether the engine's row counts as absent because the slot was dropped
+        (slot_drops.py).
         """
         self._is_dropped = is_dropped
         self._fork = fork or Fork()  # of the heads in the log
@@ -106,10 +113,11 @@ class Replay:
         self.size_bytes += len(chunk)
 
     def summarized(self) -> dict[bytes, bytes]:
-        """Returns, by row key, the records on which the stored summaries (Merkle trees and counts) are based, for those rows
-        where a read of the engine may give something else.
+        """Returns the records that the stored Merkle trees and key counts assume, for the keys where the engine may have
+        other records.
 
-        These are the rows of a flush that a crash has left unfinished, and b"" for each replayed row of a dropped slot.
+        The result maps keys to records. A key of an unfinished flush has the record of that flush. A replayed key of a
+        dropped slot has b"", which means absent.
         """
         is_dropped = self._is_dropped
         if is_dropped is None:
@@ -118,10 +126,10 @@ class Replay:
         return self.unfinished | {row_key: b"" for slot, row_key in rows if is_dropped(slot, row_key)}
 
     def _lose(self, slot: int, row_key: bytes, fault: PageUnreadable) -> None:
-        """Removes a record with a damaged page from the memtable, and notes it as lost, so that it counts as damaged from now
-        on.
+        """Removes a record from the memtable because one of its pages is unreadable. Later reads of the key report it as
+        damaged.
 
-        Raises ReadFailed instead if the fault may pass, as an I/O error can.
+        Raises ReadFailed instead if `fault` may be temporary, as an I/O error may be.
         """
         if not fault.is_lasting:
             raise _needed(row_key, fault) from fault
@@ -155,10 +163,11 @@ class Replay:
         self._put(slot, row_key, state)
 
     def _patch(self, slot: int, row_key: bytes, present: bytes, patch: bytes) -> bool:
-        """Applies the patch of a large string to the `present` record, and returns whether the record has changed.
+        """Applies a patch to `present`, the key's current record, and returns whether the record has changed.
 
-        A patch whose base has not come yet is kept for later. If the base never comes, the key was removed or evicted since,
-        or the log has lost the end of a turn, which nobody has acknowledged.
+        If the replay has not reached the patch's base yet, the patch is kept for later. The base may never come, and that is
+        harmless: either the key was removed or evicted since, or a crash has cut off the last writes, which no client has
+        seen acknowledged.
         """
         state = patches.applied(present, patch)
         if state is not None:
@@ -168,7 +177,9 @@ class Replay:
         return state is not None
 
     def _patch_again(self, row_key: bytes) -> None:
-        """Applies the waiting patches of a key, until none of the remaining patches fits the record."""
+        """Applies the patches of a key that were kept because their bases were missing. It repeats until no kept patch fits
+        the key's record.
+        """
         changes = 1
         while changes:
             changes = 0
@@ -187,19 +198,19 @@ class Replay:
         self.stamp = max(self.stamp, max_stamp(state))
 
     def _read_now(self, slot: int, row_key: bytes) -> bytes | None:
-        """Returns the engine's record to which a delta in the log belongs: b"" if it is absent, and None if it is damaged.
+        """Reads the engine's record for a key of which the log has a change. Returns b"" if the key is absent, and None if
+        the record is damaged.
 
-        The delta of a damaged record is discarded, because by itself it would pass for all that this node has seen of the
-        key. The record is later fetched from enough other owners to miss no write (S4).
-
-        Raises ReadFailed if the disk does not answer. The node must not start then: the disk may answer later, and the record
-        would lack the delta.
+        Raises ReadFailed if the disk does not answer. The node must not start then, because a later read could succeed, and
+        would return the record without the logged change.
         """
         if self._is_dropped is not None and self._is_dropped(slot, row_key):
             return b""
         try:
             (record,) = self._engine.get_many([key := storage_key(slot, row_key)])
         except BlockDamaged:
+            # The caller discards the delta of a damaged record, because by itself it would pass for all that this node has
+            # seen of the key. The record is later fetched from enough other owners to miss no write (S4).
             return None
         except ReadFailed as error:
             raise _needed(row_key, error) from error
@@ -208,9 +219,11 @@ class Replay:
 
 
 def _was_evicted(present: bytes, record: bytes, is_delta: bool) -> bool:
-    """Returns whether a logged record of a `memory` bucket leaves its key absent: it is empty, or a delta without a base.
+    """Returns whether replaying the logged `record` leaves its key absent, in a bucket with the engine `memory`, which is a
+    cache.
 
-    A linearizable key is never evicted.
+    That is so if `record` is empty. It is also so if `record` is only a change (`is_delta`), and the key's `present` record
+    is empty. The result is always False for a linearizable key, because such a key is never evicted.
     """
     if is_linearizable(present) or is_linearizable(record):
         return False

@@ -18,7 +18,10 @@ ROOM_BYTES = 64 * MEBIBYTE  # a segment of the log: with so much free space, a f
 
 
 class StoreLog:
-    """The base class of `Store` that syncs the commit log, and tells whether writes are durable."""
+    """The base class of `Store` that syncs the commit log, and tells whether writes are durable.
+
+    A *position* is a byte offset in the whole log, counted across all of the log's files.
+    """
 
     _log: CommitLog
 
@@ -56,11 +59,16 @@ class StoreLog:
 
     @property
     def slow_sync_ms(self) -> float:
-        """Returns how long a sync takes if the recent syncs have all been slow, and otherwise 0 (R6)."""
+        """Returns the duration of a recent sync in milliseconds, if the recent syncs have all taken more than SLOW_SYNC_MS.
+        Otherwise returns 0 (R6).
+        """
         return self._slow_sync_ms if self._clock_ms() < self._slow_until_ms else 0.0
 
     def sync_soon(self) -> None:
-        """Asks for an early sync of everything that is in the log now. Only the sync mode `periodic` heeds the request."""
+        """Asks for an early sync of everything that is in the log now.
+
+        The request matters only in the sync mode `periodic`, which otherwise syncs once a second.
+        """
         self._wanted = self._log.position
 
     @property
@@ -69,7 +77,10 @@ class StoreLog:
         return self._log.size_bytes
 
     def end_segment(self) -> None:
-        """Begins a new segment of the commit log, so that the next flush frees all of the present log."""
+        """Begins a new file of the commit log, so that all present files can be removed after the next flush of the memtable.
+
+        It does nothing if writing to the log has failed.
+        """
         if not self.failed:
             self._log.end_segment()
 
@@ -92,7 +103,10 @@ class StoreLog:
             self._timed = self._clock_ms(), self._log.synced
 
     def _time_sync(self, began_ms: float, synced: int) -> None:
-        """Updates `slow_sync_ms` from the sync that began at `began_ms`, when the log was durable up to `synced`."""
+        """Measures how long the sync that began at `began_ms` has taken so far, and updates `slow_sync_ms`.
+
+        `synced` is the position up to which the log was durable when that sync began.
+        """
         now_ms = self._clock_ms()
         sync_ms = now_ms - began_ms
         run_ms = self._slow_run_ms + sync_ms if sync_ms > SLOW_SYNC_MS else 0.0
@@ -117,7 +131,7 @@ class StoreLog:
         self.conditions.set("log_failed", message, remedy, severe=True)
 
     def _resume(self) -> None:
-        """Takes writes again if the log has failed on a full disk, and the disk now has ROOM_BYTES free."""
+        """Makes the log accept writes again, if it has failed because the disk was full, and the disk now has ROOM_BYTES free."""
         if self._log.waits_for_room and self._clock_ms() >= self._resume_ms:
             self._resume_ms = self._clock_ms() + RETRY_MS
             if self._disk.free_bytes() >= ROOM_BYTES and self._log.resume():

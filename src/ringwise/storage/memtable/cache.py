@@ -23,10 +23,14 @@ DROPPED_AT_ONCE = 512  # entries that are looked at: under a millisecond
 
 
 class RecordCache:
-    """An LRU cache that maps row keys to records. The record b"" stands for a row that is known to be absent.
+    """An LRU cache that maps row keys (a bucket's prefix and a client's key) to records. The record b"" stands for a row that
+    is known to be absent.
 
-    The record of a *pinned* key stays in memory even when the LRU evicts it. The `on_evicted` callback tells the store that a
-    miss in memory no longer proves a key absent, in the slot and bucket of the given row key.
+    The entries are spread over several dictionaries, the *shards*, and several hash slots share one shard. The record of a
+    *pinned* key stays in memory even when the LRU evicts it.
+
+    While all keys of a bucket in one slot are in memory, the store can answer a miss without reading the disk. The callback
+    `on_evicted` tells the store that this no longer holds for the slot and bucket of the given row key.
     """
 
     def __init__(self, bytes_max: int, on_evicted: Callable[[bytes], None]) -> None:
@@ -54,27 +58,30 @@ class RecordCache:
         return record
 
     def peek_many(self, slots: Iterable[int], row_keys: Iterable[bytes]) -> list[bytes | None]:
-        """Returns the cached record of each key, or None. It serves background work, so it does not count as a use for the
-        LRU.
+        """Returns the record that the LRU has for each key, or None. A pinned record that the LRU has evicted is not found.
+
+        The lookup does not count as a use of the key, because it serves background work.
         """
         shards = self._shards
         count = self.shard_count
         return [shards[slot % count].get(row_key) for slot, row_key in zip(slots, row_keys, strict=True)]
 
     def entries_among(self, slot: int, row_keys: Sequence[bytes]) -> set[bytes]:
-        """Returns those row keys of a slot that are cached or pinned, also as absent ones."""
+        """Returns those of the `row_keys` that are cached or pinned, including keys that are cached as absent. All given keys
+        must be in `slot`.
+        """
         shard = self._shards[slot % self.shard_count]
         cached = shard.keys() & row_keys if shard else set()
         return cached | (self.pinned.keys() & row_keys) if self.pinned else cached
 
     def row_keys(self, slot: int) -> list[bytes]:
-        """Returns the cached row keys of a slot, mixed with those of the other slots in its shard, and with all pinned keys."""
+        """Returns the row keys in the shard of `slot`, followed by all pinned keys. The list includes keys of other slots."""
         return [*self._shards[slot % self.shard_count], *self.pinned]
 
     def insert(self, slot: int, row_key: bytes, record: bytes) -> None:
         """Caches a record, and evicts others if the cache is too large.
 
-        The new record always stays, whatever its size, because operations wait for it.
+        This call never evicts the new record, whatever its size, because waiting commands are about to read that record.
         """
         shard = self._shards[slot % self.shard_count]
         self._remove(shard, row_key)
@@ -84,10 +91,11 @@ class RecordCache:
             self._evict(shard)
 
     def add_until_trim(self, slot: int, row_key: bytes, record: bytes) -> bool:
-        """Adds a new entry without evicting any, even if the cache exceeds its limit until the next `trim`.
+        """Adds a new entry without evicting any other, and returns True. The cache may then exceed its limit until `trim` is
+        called.
 
-        An eviction could remove a record that a running operation has just found, and expects to find again. Returns False,
-        and adds nothing, if the excess is already more than EXCESS_BYTES_MAX.
+        An eviction could remove a record that a running command has just found, and expects to find again. If the cache
+        already exceeds its limit by more than EXCESS_BYTES_MAX, the method adds nothing, and returns False.
         """
         if self.bytes > self.bytes_max + EXCESS_BYTES_MAX:
             return False
@@ -101,20 +109,22 @@ class RecordCache:
         self._evict(None)
 
     def resize(self, bytes_max: int) -> None:
-        """Moves the cache's limit toward `bytes_max`.
+        """Moves the cache's size limit toward `bytes_max`. Entries are evicted only later, for example by `trim`.
 
-        One call shrinks the cache by at most SHRINK_BYTES_MAX, because evictions hold the event loop. So call it again while
-        `is_shrinking`.
+        One call lowers the limit to at most SHRINK_BYTES_MAX below the cache's present size, because many evictions at once
+        would block the event loop. So call it again while `is_shrinking` is True.
         """
         self.bytes_max = max(bytes_max, min(self.bytes_max, self.bytes - SHRINK_BYTES_MAX))
         self.is_shrinking = self.bytes_max > bytes_max
 
     def insert_flushed(self, slot: int, records: dict[bytes, bytes]) -> None:
-        """Caches the records of one slot that a flush has just written to the engine.
+        """Caches the records of one slot that a flush of the memtable has just written to the storage engine.
 
-        Removed records (b"") leave the cache, because the engine knows of them. So do the entries of `memory` buckets, which
-        are in memory already. In a full cache, a small record that nobody has read counts as evicted at once: a stream of
-        writes must not push out what clients read.
+        A removed key (record b"") is dropped from the cache, because the engine now knows of the removal. An evictable key of
+        a bucket with the engine `memory` is dropped, too, because that engine has its own copy in memory.
+
+        A full cache takes a record only if its key was already cached or pinned, or if the record is a large decoded value.
+        Any other record counts as evicted at once, so that a stream of writes does not push out what clients read.
         """
         shard = self._shards[slot % self.shard_count]
         told = b""
@@ -140,10 +150,10 @@ class RecordCache:
                 self._evict(shard)
 
     def pass_by(self, slot: int, records: dict[bytes, bytes]) -> None:
-        """Updates the cache after a flush of one slot's records that no client has asked for, without adding new keys.
+        """Updates the cache after a flush of one slot's records that no client has asked for. It adds no new keys.
 
-        The records only replace entries that are cached or pinned. The others are only on disk from now on, so `on_evicted`
-        is called with one row key of each bucket among the records.
+        A record is cached only if its key is already cached or pinned. The other records are only on disk from now on. So the
+        method calls `on_evicted` once for each bucket in `records`, with one of that bucket's row keys.
         """
         shard = self._shards[slot % self.shard_count]
         pinned = self.pinned
@@ -158,8 +168,9 @@ class RecordCache:
                 self._on_evicted(row_key)
 
     def drop(self, is_void: Callable[[bytes], bool]) -> Iterator[None]:
-        """Removes the entries whose row keys `is_void` accepts, and yields after each short step. It does not call
-        `on_evicted`.
+        """Removes the entries for whose row keys `is_void` returns True, without calling `on_evicted`.
+
+        This generator yields after each small portion of the entries, so that the caller can pause.
         """
         for shard in filter(None, self._shards):
             row_keys = list(shard)
@@ -169,7 +180,9 @@ class RecordCache:
                 yield
 
     def forget_pinned(self, is_void: Callable[[bytes], bool]) -> None:
-        """Forgets the records that were kept for the pinned row keys that `is_void` accepts. The keys stay pinned."""
+        """Forgets the record that was kept after its eviction, for each pinned key for which `is_void` returns True. The keys
+        stay pinned.
+        """
         self.pinned.update(dict.fromkeys(filter(is_void, self.pinned)))
 
     def _remove(self, shard: OrderedDict[bytes, bytes], row_key: bytes) -> None:
@@ -178,7 +191,9 @@ class RecordCache:
             self.bytes -= len(row_key) + memory_size_of(record) + ENTRY_BYTES
 
     def _evict(self, newest: OrderedDict[bytes, bytes] | None) -> None:
-        """Evicts least recently used records until the cache fits its limit. The last record of the shard `newest` stays."""
+        """Evicts least recently used records until the cache fits its limit. If a shard is given as `newest`, its most
+        recently used record is never evicted.
+        """
         empty_shards = 0
         while self.bytes > self.bytes_max and empty_shards < self.shard_count:
             self._next_shard = (self._next_shard + 1) % self.shard_count
