@@ -32,11 +32,13 @@ RESUMING_MS = 250.0
 
 
 class TurnClock:
-    """The time of the present turn of the event loop, and what the node knows of its own slowness and of clock skew.
+    """The time of the present *turn*, one iteration of the event loop, and what the node knows of its own slowness and of
+    clock skew.
 
-    `wall_ms` has the milliseconds since 1970, for stamps and expiry. `now_ms` is monotonic, for deadlines. `slowness` is a
-    factor from 1 up by which the node prolongs its timeouts while its timers run late. `uncertainty_ms` is how far the
-    members' clocks may be off.
+    `wall_ms` has the milliseconds since 1970, for timestamps and expiry. `now_ms` is monotonic, for deadlines. `slowness` is
+    a factor from 1 up by which the node prolongs its timeouts while its timers run late. `uncertainty_ms` is how far another
+    member's clock may be from this node's. The clock ignores a sudden long jump of the machine's clock into the future, until
+    other members confirm the new time.
     """
 
     __slots__ = (
@@ -89,9 +91,11 @@ class TurnClock:
         self._majority_offset_ms = 0.0  # by the clocks of the others, while this one is wrong
 
     def begin(self, machine_ms: int, now_ms: float) -> float:
-        """Sets the times of a new turn from the machine's wall clock and the monotonic clock, and returns their difference.
+        """Sets the times of a new turn from the machine's wall clock `machine_ms` and the monotonic clock `now_ms`. Returns
+        `machine_ms - now_ms`.
 
-        `wall_ms` does not follow the machine's clock if that is skewed, or has jumped forwards by more than `jump_max_ms`.
+        `wall_ms` does not follow the machine's clock if a majority of the members disagrees with that clock, or if that clock
+        has jumped forwards by more than `jump_max_ms`.
         """
         # hot path
         self.machine_ms = machine_ms
@@ -128,10 +132,10 @@ class TurnClock:
             self._resumed_ms = self.now_ms
 
     def note_slow_peer(self, slowness: float, timeout_ms: float) -> None:
-        """Notes the `slowness` that a peer reports during long work, so that this node prolongs its own timeouts by that
-        factor.
+        """Notes the `slowness` that a peer reports while it works long on a request. This node then prolongs its own timeouts
+        by at least that factor.
 
-        The factor counts for `slowness` times `timeout_ms`, unless the peer reports it again.
+        The effect lasts for `slowness * timeout_ms` milliseconds, unless the peer reports again.
         """
         slowness = min(SLOWNESS_MAX, slowness)
         earlier, until_ms = self._peer_slowness
@@ -145,27 +149,26 @@ class TurnClock:
         return slowness if slowness > self.slowness and self.now_ms < until_ms else self.slowness
 
     def choose_sleep_ms(self, *, awaits_answers: bool) -> float:
-        """Returns the longest time until the next run of the timers: 0 if the node is slow and awaits answers, and else
-        `sleep_ms_max`.
+        """Returns how long the event loop may sleep before it runs the timers again. That is 0 if the node is slow and awaits
+        answers, and otherwise `sleep_ms_max`.
 
-        Frequent runs measure the node's slowness closely. A node that awaits nothing does without that, or many such nodes on
-        one machine would keep each other slow.
+        Running the timers often measures the node's slowness closely, which matters for the timeouts of those answers. A slow
+        node that awaits nothing sleeps, because many busy nodes on one machine would keep each other slow.
         """
         self._slept_ms = 0.0 if awaits_answers and self.slowness > SLOW_FROM else self.sleep_ms_max
         return self._slept_ms
 
     def note_pause(self) -> None:
-        """Makes the next run of the timers count as the end of a long pause of the process, however little that run is
-        delayed.
-
-        `is_resuming` is then true for a while.
+        """Notes that the process has been paused for long. `is_resuming` then becomes true for a while when the timers next
+        run, even if they run on time.
         """
         self._was_paused = True
 
     def note_standstill(self, ended_ms: float, old_input_until_ms: float) -> None:
         """Notes that the process was paused for longer than a request timeout, until `ended_ms`.
 
-        Requests that clients have sent during the pause, and may have given up, can still arrive until `old_input_until_ms`.
+        Clients may have given up the requests that they sent during the pause. Such requests can still arrive until
+        `old_input_until_ms`.
         """
         self.pause_ended_ms = ended_ms
         self.old_input_until_ms = max(self.old_input_until_ms, old_input_until_ms)
@@ -182,25 +185,25 @@ class TurnClock:
 
     @property
     def slowest_ms(self) -> int:
-        """Returns `wall_ms` minus the greatest amount by which a member's clock is off, or is remembered to have been behind.
+        """Returns a wall-clock time that even the slowest clock of any member has reached. The result is `wall_ms` minus the
+        greatest known lag of a clock.
 
-        So every clock has reached this time, and would have reached it even if a slow clock had never been corrected.
+        Unlike `certain_ms`, this also counts the lag of clocks that were slow in the past and have been corrected since.
         """
         return self.wall_ms - (self.lag_ms(0) if self.slow_clocks else self.uncertainty_ms)
 
     def lag_ms(self, written_ms: int) -> int:
-        """Returns by how many milliseconds a member's clock may have been slow when it computed an expiry at the time
-        `written_ms`.
+        """Returns by how many milliseconds a member's clock may have been slow when that member computed an expiry at the
+        time `written_ms`.
 
-        That includes slow clocks that have been corrected since, and is at least `uncertainty_ms`.
+        The result includes slow clocks that have been corrected since. It is at least `uncertainty_ms`.
         """
         return max([self.uncertainty_ms, *(lag_ms for lag_ms, until_ms in self.slow_clocks if written_ms <= until_ms)])
 
     def skewed(self, right_ms: float, skew_ms: float) -> None:
-        """Makes the node go by the time of the majority, because its machine's clock is `skew_ms` ahead, or behind if
-        negative.
-
-        `right_ms` is the right time minus the monotonic time.
+        """Makes the node use the time of the majority of the members instead of its machine's clock. The machine's clock is
+        `skew_ms` ahead of the majority, or behind if that is negative. `right_ms` is the majority's time minus this node's
+        monotonic time.
         """
         self._majority_offset_ms = right_ms
         self.skew_ms = round(skew_ms)
@@ -215,9 +218,8 @@ class TurnClock:
         self.begin(self.machine_ms, self.now_ms)
 
     def confirm(self, wall_ms: int, offset_max_ms: int) -> bool:
-        """Accepts an ignored jump of the machine's clock, if another member's time `wall_ms` is within `offset_max_ms` of it.
-
-        Returns whether it has accepted a jump.
+        """Accepts a jump of the machine's clock that was ignored so far, if another member confirms the new time. The
+        member's time `wall_ms` has to be within `offset_max_ms` of the machine's clock. Returns whether a jump was accepted.
         """
         if not self.jumped or abs(self.machine_ms - wall_ms) > offset_max_ms:
             return False

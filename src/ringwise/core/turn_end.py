@@ -45,7 +45,9 @@ WITHIN_A_TURN = WAITERS - 1  # a long turn runs these from time to time
 
 
 class TurnEnd:
-    """Runs the phases at the end of a turn that protocols have asked for, in a fixed order.
+    """Runs deferred work at the end of each iteration of the event loop. The work has *phases* in a fixed order, such as
+    appending to the commit log and then sending acknowledgements. A phase runs only if a protocol has asked for it by adding
+    it to `asked`.
 
     A set of phases is an integer with one bit for each, because hot paths add to it.
     """
@@ -62,7 +64,9 @@ class TurnEnd:
         self._calls[phase] = call
 
     def run(self, phases: int = ALL) -> None:
-        """Runs those of the `phases` that are asked for, always the earliest first, until none of them is asked for any more."""
+        """Runs those of the `phases` that are in `asked`, until none is left. A running phase may ask for further phases. The
+        next to run is always the one that comes first in the fixed order.
+        """
         # hot path
         if self.next:
             self.asked = self.asked | self.next

@@ -16,7 +16,7 @@ REMEMBERED_MAX = 10_000
 
 
 class ContendedGroups:
-    """Remembers for a few seconds the groups on which this node's transactions have had conflicts."""
+    """Remembers for a few seconds the groups of keys on which this node's transactions have had conflicts."""
 
     def __init__(self, now: TurnClock) -> None:
         self._now = now

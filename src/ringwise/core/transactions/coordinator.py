@@ -116,8 +116,8 @@ class Transactions(NodeProtocol):
         self.contended = ContendedGroups(self._now)
 
     def attempt(self, bucket: Bucket, level: Level, lessons: Lessons) -> Attempt:
-        """Returns a new attempt of a transaction, at a level of at least `strong`. It first waits until the cluster has
-        formed. Raises a Failure if this node is no member, or the bucket cannot be used.
+        """Returns a new attempt to run a transaction, at a consistency level of at least `strong`. The call first waits until
+        the cluster has formed. Raises a Failure if this node is no member of the cluster, or if the bucket cannot be used.
         """
         while self._forming.holds_writes:
             wait(lambda then: self._forming.wait(then, Then(then, then), 0))
@@ -130,17 +130,21 @@ class Transactions(NodeProtocol):
         return Listing(self._shared, bucket, Contacts(self._shared, self.requests, self.new_name()), pattern)
 
     def new_name(self) -> bytes:
-        """Returns a unique name for an attempt or a listing. The name is also valid as the key of a decision."""
+        """Returns a unique name for an attempt of a transaction, or for a `Listing`. The name is also valid as the key that
+        stores whether a transaction commits or aborts.
+        """
         return decision_key(self._dots.prefix, self._clock.issue(), self._rng.getrandbits(32))
 
 
 class Attempt:
-    """One try of a transaction at its coordinator, on a fiber. Its methods raise their failures, and only `commit` can have
-    an effect. The caller has to `end` it.
+    """One try of a transaction at its coordinator, on a fiber. The methods raise their failures, and only `commit` can have
+    an effect. The caller has to `end` the attempt.
 
-    The commit has two phases. Each owner that runs a share of the transaction is a *leaseholder*, and its share is a
-    *participant*, which the coordinator directs by *orders*. The participants first have their changes accepted as *intents*.
-    Then the *decision* to commit or abort is written once, by Paxos, under a key of its own.
+    A *group* is the keys that share a hash tag, and one owner is its *leaseholder*. A *participant* runs the commands on all
+    groups of one leaseholder. The coordinator sends each participant *orders*, and gets *reports* back.
+
+    The commit has two phases. The participants first have a majority accept their changes as pending *intents*. Then the
+    *decision* to commit or abort is written once, by Paxos, under a key of its own.
     """
 
     own: Participant | None = None
@@ -165,8 +169,8 @@ class Attempt:
     # -- the run
 
     def lock(self) -> bool:
-        """Locks the groups that earlier attempts have asked for (R20), and returns whether it had to wait for another
-        transaction. It must be called before the attempt holds any group.
+        """Locks the groups that this transaction expects to be contended, such as those of its earlier attempts (R20).
+        Returns whether the call had to wait for another transaction. Call it before the attempt holds any group.
         """
         self.has_lock = True
         return self._transactions.locking.lock(self.name, self._bucket, self._lessons.locks)
@@ -184,8 +188,8 @@ class Attempt:
         return FetchedCopies(self._shared, bucket, wall_ms)
 
     def participant_at(self, leaseholder: NodeId) -> Participant | None:
-        """Returns this node's own participant, which it creates if necessary, if `leaseholder` is this node. Otherwise it
-        returns None.
+        """Returns this node's own participant if `leaseholder` is this node, and otherwise None. Creates the participant if
+        necessary.
         """
         # hot path
         if leaseholder != self._me:
@@ -203,8 +207,9 @@ class Attempt:
         return reports
 
     def _blame(self, leaseholder: NodeId, failure: Failure) -> Failure:
-        """Returns the failure to raise when a leaseholder has failed. If another owner may do better, the leaseholder is
-        avoided from now on, and the result is Busy, so that the transaction tries again.
+        """Returns the exception to raise after a leaseholder has reported `failure`. That is usually `failure` itself. If
+        another owner may do better, the result is Busy, so that the transaction tries again. Later attempts then avoid this
+        leaseholder.
         """
         is_own_trouble = failure.code in OWNER_TROUBLE or failure.code == QuorumNotReached.code
         is_first = leaseholder != self._me and leaseholder not in self._lessons.leaseholders
@@ -219,11 +224,14 @@ class Attempt:
     # -- the commit
 
     def prepare(self, orders: Orders, written: dict[NodeId, bytes] | None, placement: Placement | None) -> Reports:
-        """Runs the first phase of the commit: sends the last orders, has the participants lock what was written, and then has
-        them check what was read. Returns the reports with the replies to those orders.
+        """Runs the first phase of the commit, and returns the reports that have the replies to the commands in `orders`.
 
-        `written` has one changed key for each leaseholder with changes. If it is None, the run is only checked. Raises
-        Expired if a key has expired meanwhile.
+        The participants run these last commands, lock the groups that they have written, and then check that the keys that
+        they have read are unchanged. Raises Expired if a key has expired meanwhile.
+
+        `written` has one changed key for each leaseholder with changes. If `written` is None, the participants drop their
+        changes and only do the check. `placement` describes the copy of a large collection that the transaction stores, if
+        there is one.
         """
         # hot path
         first = {
@@ -260,8 +268,10 @@ class Attempt:
         return reports
 
     def _awaited_leaseholders(self) -> list[NodeId]:
-        """Returns the leaseholders of the groups whose locks other transactions may be waiting for (R20). One of them should
-        write the decision, because that participant stores its changes first.
+        """Returns the leaseholders of the groups whose locks other transactions may be waiting for (R20).
+
+        One of these leaseholders should write the decision. The writer of the decision stores its changes before the others
+        do, so the waiting transactions can then go on sooner.
         """
         locks = self._lessons.locks
         if locks.conflicts:
@@ -278,8 +288,8 @@ class Attempt:
         return reports
 
     def _decision_beside(self, key: bytes) -> bytes:
-        """Returns a key for the decision that has the same owners as the written `key`, so that deciding needs no further
-        node. If it finds none in SLOT_TRIES tries, it returns the attempt's name.
+        """Returns a key under which to store the decision. The result has the same owners as `key`, which the transaction has
+        changed, so the decision involves no further node. Returns the attempt's name if SLOT_TRIES tries find no such key.
         """
         owner_set = self._shared.topology.owner_set
         slot_of = self._bucket.slot_of
@@ -310,10 +320,11 @@ class Attempt:
             self._finish(key for key in written if self.leaseholder_of(key) in failed)
 
     def _reach_decision(self, changed: Reports) -> bool:
-        """Gets the decision to commit chosen, or raises a Failure. A participant that writes the decision stores its changes
-        at once, and is removed from `changed`.
+        """Gets Paxos to choose the decision to commit, or raises a Failure. Returns False if the transaction has copied a
+        large collection and too few owners may have stored the copy. Otherwise returns True.
 
-        Returns True, or False if a large copy that the transaction has placed may be on too few owners.
+        `changed` has the reports of the participants that still have to store changes. A participant that writes the decision
+        stores its changes at once, so it is removed from `changed`.
         """
         is_synced = any(each.is_synced for each in changed.values())
         decider = next((leaseholder for leaseholder, each in changed.items() if each.can_decide), None)
@@ -335,11 +346,12 @@ class Attempt:
         return not isinstance(self._ask_all({leaseholder: Order([], [], kind)})[leaseholder], Failure)
 
     def _decide(self, is_synced: bool, is_unknown: bool) -> None:
-        """Proposes the decision to commit by an ordinary Paxos step, and raises a Failure unless the chosen decision is a
-        commit. `is_unknown` says that an earlier proposal has an unknown outcome, and then no new one is made.
+        """Proposes the decision to commit in an ordinary Paxos round. Raises a Failure unless the chosen decision is a
+        commit.
 
-        After an unknown outcome, it learns the decision as any other node would, by proposing an abort and seeing which
-        decision stands (recovery.py).
+        If the outcome of the proposal is unknown, the method learns the decision as any other node would: it proposes an
+        abort, and sees which decision stands (recovery.py). With `is_unknown`, the method does only that, because an earlier
+        proposal already has an unknown outcome. `is_synced` makes the owners sync the decision to their disks.
         """
         run = self._transactions.routes.run
         bucket = self._bucket
@@ -363,8 +375,10 @@ class Attempt:
             raise Busy(ABORTED)
 
     def _finish(self, keys: Iterable[bytes]) -> None:
-        """Stores the committed changes that the leaseholders of these keys have failed to store, by running an empty step on
-        each key's group. Such a step reaches only a majority, so this raises UnknownOutcome if the level needs more owners.
+        """Stores the committed changes that the leaseholders of these keys have failed to store.
+
+        The method runs a Paxos read on each key's group, which first applies the group's pending changes. Such a read reaches
+        only a majority. So the method raises UnknownOutcome if the consistency level needs more owners.
         """
         if self.level.w != MAJORITY or self.level.write_scope == EACH:
             raise UnknownOutcome(2, 1, WHOLE_OR_NOT)

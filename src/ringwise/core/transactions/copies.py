@@ -25,8 +25,10 @@ FIRST_AT_ONCE = 8  # So many are loaded first, when nothing is known of their si
 
 
 class OwnCopies(WorkingCopies):
-    """The working copies of a participant, which are made from its leaseholder's own records. `repair` makes the records of
-    some keys equal at a majority, and waits for that.
+    """The working copies of a *participant*, which is the share of a transaction that this node runs.
+
+    A *working copy* is a private copy of this node's record of a key, which the commands read and change until the commit.
+    The callback `repair` makes the records of some keys equal at a majority of their owners, and waits for that.
     """
 
     def __init__(
@@ -51,8 +53,8 @@ class OwnCopies(WorkingCopies):
         self._lag = stamp_at(shared.config.update_lag_ms)
 
     def fetch(self, keys: Iterable[bytes], bytes_max: float = inf) -> None:
-        """Reads this node's records of these keys into `rows`, and waits for the disk for many of them together. It stops
-        loading after about `bytes_max` bytes.
+        """Reads this node's records of these keys into `rows`. Records that are not in memory are loaded from the disk in
+        batches, while the caller waits. The loading stops after about `bytes_max` bytes.
         """
         # hot path
         bucket = self.bucket
@@ -79,9 +81,11 @@ class OwnCopies(WorkingCopies):
             bytes_max -= self._load(some)
 
     def _load(self, keys: list[bytes]) -> int:
-        """Loads the records of these keys into `rows`, and returns their size in memory. It first repairs them if the
-        coordinator has asked for that, or if one has the format of release 0.4.0, which only an agreed step may convert (R7).
-        Raises Conflict if such a record remains.
+        """Loads the records of these keys into `rows`, and returns their size in memory.
+
+        The method first calls `repair` if the transaction's coordinator has asked for that. It also does so if a record has
+        the format of release 0.4.0, because only a Paxos round may convert that format (R7). Raises Conflict if a record
+        still has the old format afterwards.
         """
         rows = [(self.bucket.slot_of(key), self.bucket.row_key(key)) for key in keys]
         loader = self._shared.loader
@@ -103,17 +107,21 @@ class OwnCopies(WorkingCopies):
         return working_copy
 
     def working_copy(self, key: bytes, changes: bool = False) -> WorkingCopy:
-        """Returns the working copy of a key. It keeps no savepoint, because a participant's run is never undone in part. Only
-        a copy that has collected increments or pushes goes through the base class, which decides when to write them into the
-        record.
+        """Returns the working copy of a key. `changes` says that the caller will change the copy.
+
+        Unlike the base class, this method keeps no savepoint, because a participant's commands are never undone in part. It
+        calls the base class only for a copy that has buffered increments or pushes. The base class decides when to write
+        those into the record.
         """
         # hot path
         working_copy = self.open(key, changes)
         return working_copy if working_copy.sum is None else super().working_copy(key, changes)
 
     def _new_working_copy(self, key: bytes) -> WorkingCopy:
-        """Returns a new working copy of the key, whose record it loads if necessary. Unless the key is linearizable, the
-        stamp of its writes lags behind the clock, so that a plain SET under way counts as later (R11).
+        """Returns a new working copy of the key, and loads the key's record if necessary.
+
+        Unless the key is linearizable, the writes to the copy get a timestamp that is slightly in the past. So a concurrent
+        plain SET counts as later than these writes (R11).
         """
         # hot path
         if key not in self.rows:

@@ -18,8 +18,8 @@ KEYS_SEEN_MAX = 64
 
 
 class Leaseholders:
-    """Chooses the leaseholder of each key for one attempt of a transaction. `named` has the keys that the attempt is likely
-    to use.
+    """Chooses the leaseholder of each key for one attempt of a transaction. A key's *leaseholder* is the owner that runs the
+    transaction's commands on that key. The *named keys* (`named`) are the keys that the attempt is likely to use.
     """
 
     def __init__(
@@ -45,12 +45,14 @@ class Leaseholders:
         return leaseholder
 
     def _choose(self, slot: int) -> NodeId:
-        """Returns the owner that will be the leaseholder of a slot. It prefers this node, then a near and healthy owner that
-        is chosen already, and then one that owns many of the named keys. Raises QuorumNotReached if no owner is up.
+        """Returns the owner that will be the leaseholder of the keys in a slot. Raises QuorumNotReached if no owner is up.
 
-        In a bucket with key events, it is always the first healthy owner (R13). At a level that needs each data centre, it is
-        an owner in this data centre. That owner asks a majority here, so steps at local levels find the transaction's changes
-        (R12).
+        The first choice is this node. The next is a near and healthy owner that is already the leaseholder of other keys. The
+        last is the owner that has most of the named keys. A bucket with keyspace notifications always uses the first healthy
+        owner instead (R13).
+
+        If the consistency level needs a quorum in each data centre, only owners in this data centre are candidates. Such an
+        owner asks a majority in this data centre, so later updates at local levels find the transaction's changes (R12).
         """
         topology = self._topology
         me = self._peers.me

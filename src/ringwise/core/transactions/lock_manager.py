@@ -53,7 +53,9 @@ class _Entry:
 
 
 class _Queues:
-    """Keeps the locks of each group in the order of their arrival. At the head is one exclusive lock, or some shared ones."""
+    """Keeps a queue of locks for each group of keys, in the order of arrival. The head of a queue is one exclusive lock, or
+    some shared ones.
+    """
 
     def __init__(self) -> None:
         self._heads = defaultdict[int, set[_Entry]](set)
@@ -90,15 +92,20 @@ class _Queues:
 
 
 def _is_of_leaseholder(lock: GroupLock) -> bool:
-    """Returns whether a lock is one by which a group's leaseholder makes plain SETs wait. Only such a lock delays SETs
-    without being exclusive. It must not queue, because other locks wait for the leaseholder's step.
+    """Returns whether a lock only serves to hold back plain SETs while the holder of a lease updates a group of keys. No
+    other kind of lock delays SETs without being exclusive.
+
+    Such a lock must not queue behind other locks, because those wait for the update to end.
     """
     return lock.delays_sets and not lock.exclusive
 
 
 class LockManager(NodeProtocol):
-    """Grants transactions their locks on the groups that this node owns. Locks that conflict are granted in the order of
-    their arrival.
+    """Grants transactions their locks on the groups of keys that this node owns. Locks that conflict are granted in the order
+    of their arrival.
+
+    A *step* is one update, MULTI or script that runs under the lease of a group. A lock is QUEUED behind conflicting locks,
+    then DRAINING while the steps under way end, and then HELD. New steps wait from DRAINING on.
     """
 
     def __init__(self, shared: SharedState, updates: Updates, granter: Granter) -> None:
@@ -115,8 +122,10 @@ class LockManager(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether no lock may be delaying a plain SET. Tombstones are not collected otherwise, because a delayed SET
-        may have an old stamp from the node that forwarded it (V8).
+        """Returns whether this node is sure that no lock delays a plain SET.
+
+        Tombstones are collected only while that is so. A delayed SET may have an old timestamp from the node that forwarded
+        it, and could bring back a deleted key whose tombstone is gone (V8).
         """
         return not self._locked.may_delay_sets
 
@@ -127,8 +136,8 @@ class LockManager(NodeProtocol):
         self.end(message.decision)
 
     def take(self, coordinator: NodeId, request: TakeLock, tell: Callable[[LockStands], None]) -> None:
-        """Queues a transaction's lock, or renews it if it is known. `tell` gets an answer in this turn. If the lock has to
-        wait, `tell` is called again when it is held.
+        """Queues a transaction's lock, or renews the lock if this node has it already. The callback `tell` learns in this
+        iteration of the event loop whether the lock has to wait. If so, `tell` is called again when the lock is held.
         """
         decision = request.decision
         lock = request.lock
@@ -158,8 +167,10 @@ class LockManager(NodeProtocol):
             self.end(entry.decision)
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """Lets all operations that wait for locks begin at once, if slots have moved or a bucket has ended. Later operations
-        may take another route or have other row keys, and must not overtake them (B1).
+        """Starts all operations that wait for locks at once, if slots have moved or a bucket was dropped or flushed.
+
+        After such a change, new operations may go to other owners or use other row keys, and so would not meet the locks.
+        They must not overtake the waiting operations (B1).
         """
         if (change.moved or change.ended) and self._locked.may_delay_steps:
             self._locked.locks.clear()
@@ -167,8 +178,8 @@ class LockManager(NodeProtocol):
             self._turn.asked |= turn_end.LOCKS
 
     def _advance(self) -> None:
-        """Resumes the operations that have waited, moves each lock on towards HELD, and answers its requests. The operations
-        begin before the next lock does, so that neither starves.
+        """Resumes the operations whose wait for a lock is over. Then it moves each lock on towards HELD, and answers the
+        requests for that lock. This order keeps a series of locks from starving the operations.
         """
         if not self._locked.resume():
             self._turn.next |= turn_end.LOCKS
@@ -215,8 +226,10 @@ class LockManager(NodeProtocol):
         self._turn.asked |= turn_end.LOCKS
 
     def _is_drained(self, entry: _Entry) -> bool:
-        """Returns whether the steps and leases that were under way on a lock's groups have ended. After a request timeout it
-        returns True anyway, because the lock suspends the deadlines of those steps, so they might never time out.
+        """Returns whether the steps and leases that were under way on a lock's groups have ended.
+
+        After a request timeout, the result is True anyway. The lock suspends the deadlines of those steps, so they might
+        never time out by themselves.
         """
         while entry.with_steps and not self._updates.leaseholder.has_step_on(entry.with_steps[-1], entry.enforced_ms):
             entry.with_steps.pop()

@@ -30,7 +30,7 @@ GROUPS_MAX = 20_000  # A script whose keys change with each run forgets the earl
 
 @dataclass(eq=False, slots=True)
 class LockSet:
-    """What the next attempt of a transaction will lock."""
+    """The groups of keys that the next attempt of a transaction will lock."""
 
     groups: dict[bytes, bool] = field(default_factory=dict)  # The value says whether the lock is exclusive.
     conflicts: int = 0
@@ -38,13 +38,15 @@ class LockSet:
 
     @property
     def is_strict(self) -> bool:
-        """Returns whether the transaction has had more than one conflict. Then its locks make plain SETs wait too, and its
-        records are repaired before the run.
+        """Returns whether the transaction has had more than one conflict. If so, the next attempt's locks also make plain
+        SETs wait. That attempt also makes the replicas of each key equal before it uses the key.
         """
         return self.conflicts > 1
 
     def widen(self, used: Mapping[bytes, bool]) -> None:
-        """Adds the groups of a run that has had a conflict. `used` says of each whether it needs an exclusive lock."""
+        """Counts a conflict, and adds the groups that the failed attempt has used. `used` maps each of these groups to
+        whether it needs an exclusive lock.
+        """
         self.conflicts += 1
         if len(self.groups) > GROUPS_MAX:
             self.groups.clear()
@@ -53,13 +55,15 @@ class LockSet:
 
 @dataclass(eq=False, slots=True)
 class _Asked(Request):
-    """A request for a lock, which is tracked so that an owner that does not answer counts as quiet, and then as late."""
+    """A request for a lock. The node tracks the request only to notice an owner that does not answer."""
 
     id: int
     started_ms: float
 
     def answer(self, link: Link, message: Answer) -> None:
-        """Ignores the answer. Answers go to `Locking.receive`, because they also come after the request has ended."""
+        """Ignores the owner's answer. `Locking.receive` handles all answers instead, because an owner answers a second time
+        when a queued lock is granted, and this request is no longer tracked by then.
+        """
 
 
 @dataclass(eq=False, slots=True)
@@ -73,7 +77,9 @@ class _Lease:
 
 
 class Locking(NodeProtocol):
-    """Takes and renews the locks of the transactions that this node coordinates."""
+    """Takes and renews the locks of the transactions that this node coordinates. A lock covers *groups*, each of which is the
+    keys that share a hash tag.
+    """
 
     def __init__(self, shared: SharedState, manager: LockManager) -> None:
         super().__init__(shared)
@@ -82,8 +88,10 @@ class Locking(NodeProtocol):
         self._deadlines = self._timers.watch(self.leases, self._config.hedge_ms, self._check)
 
     def lock(self, decision: bytes, bucket: Bucket, wanted: LockSet) -> bool:
-        """Locks the wanted groups at one owner after another, waiting on a fiber, and returns whether it had to queue behind
-        another transaction. A silent owner is left out. The caller must hold no group yet, and has to `unlock`.
+        """Locks the `wanted` groups at one owner after another, and waits for that on a fiber. Returns whether the call had
+        to queue behind another transaction. An owner that does not answer is left out.
+
+        `decision` is the unique name of the transaction's attempt. The caller must hold no group yet, and has to `unlock`.
         """
         locks = self._by_owner(bucket, wanted)
         lease = self.leases[decision] = _Lease(decision, self._now.now_ms)
@@ -102,8 +110,8 @@ class Locking(NodeProtocol):
         return lease.has_queued
 
     def delay_sets(self, slot: int, group: bytes) -> Work:
-        """Asks the owners to hold back the plain SETs of a group for its leaseholder (R12), and returns a function that lets
-        them pass again. It does not wait for the owners' answers.
+        """Asks the owners of a group to hold back plain SETs, so that this node can update the group undisturbed (R12).
+        Returns a function that lets the SETs pass again. Does not wait for the owners' answers.
         """
         name = decision_key(self._dots.prefix, self._clock.issue(), 0)
         end_busy = self._long_steps.keep_busy(slot)
@@ -135,11 +143,13 @@ class Locking(NodeProtocol):
         return owner == peers.me or (peers.is_up(owner) and owner not in peers.quiet)
 
     def _by_owner(self, bucket: Bucket, wanted: LockSet) -> dict[NodeId, GroupLock]:
-        """Returns the lock to ask of each node for the wanted groups.
+        """Returns, by node, the lock to request there for the `wanted` groups.
 
-        The first available member, in the order of the ids, is asked for all groups, so that all transactions queue there.
-        The owners of the groups are asked too only after the transaction has had a conflict. If `wanted` is strict, the locks
-        delay plain SETs and are all exclusive, so that the delayed SETs can run before the next lock is granted.
+        The available member with the lowest id is asked for all groups, so that all transactions queue at the same node. The
+        owners of the groups are asked too once the transaction has had a conflict.
+
+        After a second conflict, the locks also delay plain SETs. They are then all exclusive, so that the delayed SETs can
+        run between one lock and the next.
         """
         first = next(filter(self._may_wait_for, sorted(self._topology.members)), self._peers.me)
         locks = defaultdict[NodeId, GroupLock](lambda: GroupLock(set(), set(), wanted.is_strict))

@@ -59,12 +59,14 @@ LOADED_BYTES_MAX = 32 * 1024 * 1024  # So much is loaded for keys that the run m
 
 
 class Participant:
-    """The share of a transaction that one leaseholder runs and commits. It serves one order of the coordinator at a time, on
-    a fiber.
+    """The share of a transaction that this node runs and commits. It serves one *order* (request) of the transaction's
+    coordinator at a time, on a fiber. This node is the *leaseholder* of the participant's *groups*, each of which is the keys
+    that share a hash tag.
 
-    The commit has two phases. First the leaseholder and its *voters*, the other owners with which it is a majority, accept
-    the changes of each group of keys as an *intent*. The changes are stored once the *decision* to commit has been written
-    under a key of its own.
+    The commit has two phases. First this node and its *voters*, the other owners with which it is a majority, accept the
+    changes of each group as a pending *intent*. The changes are stored once the *decision* to commit has been written under a
+    key of its own. A *large copy* is a large collection that a command such as COPY has sent to the owners of its target in
+    advance.
     """
 
     intent: Intent | None = None  # It is set once the run has ended, as are the next three.
@@ -133,10 +135,11 @@ class Participant:
     # -- the run
 
     def _fetch(self, keys: list[bytes]) -> dict[bytes, bytes]:
-        """Loads these keys, and returns the small records among them, by key, for the coordinator to run commands on.
+        """Loads these keys, and returns those of their records that are small, by key. The coordinator then runs commands on
+        these records itself.
 
-        It leaves out linearizable keys, whose expiry only the leaseholder can judge (R7). It returns none if misses cause key
-        events, which only the leaseholder can publish (R13).
+        Linearizable keys are left out, because only the leaseholder can judge their expiry (R7). The result is empty if reads
+        of missing keys cause keyspace notifications, because only the leaseholder can publish those (R13).
         """
         self.copies.fetch(paced_if_many(keys), LOADED_BYTES_MAX)
         copies: dict[bytes, bytes] = {}
@@ -184,8 +187,10 @@ class Participant:
         return ParticipantVoting(self._tools, self._attempt, self.terms, level, self.copies.inquiries)
 
     def _level(self) -> Level:
-        """Returns the level at which this participant commits. It is synced if a key is linearizable. It needs each data
-        centre if a key becomes linearizable, because that key may have writes that only one data centre knows (V10).
+        """Returns the consistency level at which this participant commits.
+
+        The level syncs to the disk if one of the keys is linearizable. The level needs a quorum in each data centre if the
+        transaction makes a key linearizable. Such a key may have earlier writes that only one data centre knows (V10).
         """
         level = level_named(self.terms.level)
         topology = self._shared.topology
@@ -234,8 +239,9 @@ class Participant:
             self.end(is_settled=True)
 
     def _admit(self, changes: list[Change]) -> bool:
-        """Checks that these changes could be written now, and returns whether there are any. Raises a Failure if they would
-        be refused, or a backup is under way, because after the decision it is too late to refuse.
+        """Checks that these changes could be written now, and returns whether there are any. Raises a Failure if this node
+        would refuse the write, or if a backup is under way. The check comes before the decision, because a committed change
+        cannot be refused.
         """
         keys = self._tools.keys
         refusals = list[Failure]()
@@ -249,11 +255,12 @@ class Participant:
         return True
 
     def _promise_place(self, placement: Placement, level: Level) -> None:
-        """Gets a majority's Paxos promise for the group that receives a large copy (V11). The transaction commits exactly if
-        that copy is stored.
+        """Gets a majority's Paxos promise for the group that receives a large copy (V11). The transaction commits if and only
+        if that copy is stored.
 
-        The promise must come before all intents. A node that finds an intent then asks this group about the copy with a
-        greater ballot, which keeps the copy from being stored after the answer.
+        The promise must come before all intents. A node that finds an abandoned intent asks this group whether the copy was
+        stored. The ballot of that question is then greater than the promised ballot, so the copy cannot be stored after a
+        "no".
         """
         group = self._used.to_lock.pop(self.bucket.group_of(placement.key))
         group.sent.intent = encode_chunk(*zip(*[each.row for each in group.changes], strict=True))
@@ -287,8 +294,8 @@ class Participant:
         self.commit()
 
     def step_aside(self) -> None:
-        """Releases this participant's hold on the key of the decision, and on the group that receives a large copy, if it has
-        them. Another node has to run steps on both in order to find out whether the transaction has committed.
+        """Releases the key of the decision and the group that receives a large copy, if this participant holds them. Whoever
+        wants to find out whether the transaction has committed has to run Paxos rounds on that key and that group.
         """
         decision = self._decision
         placing = self._placing
@@ -300,8 +307,8 @@ class Participant:
             placing.end(is_settled=True)
 
     def commit(self) -> None:
-        """Stores the changes of the committed transaction at W owners, and ends this participant. If it raises a Failure, the
-        intents stay pending for the next leaseholders of their groups.
+        """Stores the changes of the committed transaction at W owners, and ends this participant. After a Failure, the
+        intents stay pending, and the next leaseholder of each group stores them.
         """
         try:
             if self._voting is not None:
@@ -320,12 +327,15 @@ class Participant:
             store_changes(self._shared, self._writer, changes[at : at + KEYS_AT_ONCE])
 
     def frames(self) -> list[Frame]:
-        """Returns the frames of groups that this participant holds at its voters, whose leases have to be renewed."""
+        """Returns a `Frame` for each set of groups that this participant holds under one lease at its voters. The caller
+        renews these leases.
+        """
         return [frame for voting in (self._voting, self._placing) if voting for frame in voting.frames]
 
     def end(self, is_settled: bool, has_committed: bool = False) -> None:
-        """Ends the participant, and releases its groups. `is_settled` says that its changes are stored or will never commit,
-        and otherwise they stay pending. Its key events are published only if `has_committed`.
+        """Ends the participant, and releases its groups. `is_settled` says that the participant's changes are stored or will
+        never commit. Without it, the intents stay pending. The keyspace notifications of the changes are published only if
+        `has_committed`.
         """
         if self.has_ended:
             return

@@ -39,7 +39,12 @@ class _Lease:
 
 
 class Participants(NodeProtocol):
-    """Keeps the participants that this node runs for transactions, and serves their coordinators' orders."""
+    """Keeps the *participants* at this node, each of which is the share of one transaction that this node runs. Serves the
+    *orders* (requests) that the transactions' coordinators send to them.
+
+    A participant has a lease, which its coordinator renews. The participant in turn holds leases on its keys at its *voters*,
+    the other owners with which this node is a majority.
+    """
 
     def __init__(
         self, tools: Tools, routes: Routes, events: KeyEvents, runner_for: Callable[[WorkingCopies], ItemRunner]
@@ -57,8 +62,8 @@ class Participants(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether no participant is old enough to hold up the collection of tombstones. A participant keeps the
-        records that it has read, and could write them back (V8).
+        """Returns whether all participants are young enough that tombstones may be collected. An old participant could write
+        back a record that it has read before the key was deleted (V8).
         """
         oldest = next(iter(self.leases.values()), None)
         return oldest is None or self._now.now_ms - oldest.participant.since_ms < self._config.kept_dead_ms * OLD_SHARE
@@ -99,10 +104,10 @@ class Participants(NodeProtocol):
         return is_new
 
     def _serve(self, lease: _Lease, link: Link, order: Order) -> None:
-        """Has a participant carry out an order, and sends the coordinator the report or the failure.
+        """Has a participant carry out an order, and sends the coordinator the result or the failure.
 
-        A missing quorum just after a lost link is reported as TooLate, so that the coordinator tries another leaseholder, or
-        this one again.
+        If a quorum is missing just after this node has lost a connection, the failure is sent as TooLate. That makes the
+        coordinator try again, at this node or at another owner.
         """
         try:
             self._reply(link, lease.last_id, "", msgpack.encode(lease.participant.serve(order)))
@@ -151,8 +156,10 @@ class Participants(NodeProtocol):
         return self._timers.first(self._next_renewal_ms, silent_ms)
 
     def _renew_all(self) -> None:
-        """Renews the leases of all participants at their voters, and tells the coordinators which orders are still being
-        worked on. All share one timer, because with one each, a slow node would have ever more to do.
+        """Renews the leases that all participants hold at their voters. Also tells the coordinators which orders are still
+        being worked on.
+
+        One timer does this for all participants. With a timer for each, a slow node would have ever more to do.
         """
         self._next_renewal_ms = self._now.now_ms + self._renewal_ms
         renew(self._tools, [frame for each in self.leases.values() for frame in each.participant.frames()])
@@ -161,8 +168,8 @@ class Participants(NodeProtocol):
                 self._reply(each.link, each.last_id, WORKING, b"")
 
     def _conclude(self, lease: _Lease) -> None:
-        """Commits or aborts a participant, and forgets it. If the coordinator has not told the outcome, it first proposes an
-        abort, and then follows the decision that was chosen.
+        """Commits or aborts a participant, and forgets it. If the coordinator has not told the outcome of the transaction,
+        this node proposes an abort by Paxos. It then follows the outcome that Paxos has chosen, which may still be a commit.
         """
         participant = lease.participant
         commits = lease.commits

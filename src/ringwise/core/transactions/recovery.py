@@ -40,8 +40,10 @@ def _verdict(run: Run, bucket: Bucket, key: bytes, step: Step, level: Level) -> 
 
 
 def decide(run: Run, bucket: Bucket, intent: Intent, *, commits: bool) -> bool:
-    """Proposes to commit or to abort the intent's transaction, and returns whether the chosen decision is a commit. In a
-    bucket that evicts, the decision is a linearizable key, because those are never evicted (S7).
+    """Proposes by Paxos to commit or to abort a transaction, and returns whether the chosen decision is a commit. `intent`
+    names the key that stores the decision.
+
+    In a bucket that evicts keys, that key is made linearizable, because linearizable keys are never evicted (S7).
     """
     level = LINEARIZABLE if intent.is_synced or bucket.rules.evicts else STRONG
     arguments = (int(commits), intent.row_key[:BUCKET_BYTES]) if bucket.outlasts_flushes else (int(commits),)
@@ -49,12 +51,12 @@ def decide(run: Run, bucket: Bucket, intent: Intent, *, commits: bool) -> bool:
 
 
 def resolve(run: Run, bucket: Bucket, intent: Intent) -> bool:
-    """Returns whether the transaction that has prepared this intent has committed. If there is no decision yet, it proposes
-    an abort.
+    """Returns whether a transaction has committed. `intent` names the key that stores the transaction's decision to commit or
+    abort. If there is no decision yet, the function proposes an abort.
 
-    A transaction with a large copy (V11) commits exactly if that copy is stored. So for such a transaction, a step first asks
-    whether the copy was stored, and its ballot keeps the copy from being stored later. If it was, a commit is proposed
-    instead.
+    A transaction that copies a large collection commits if and only if that copy is stored (V11). For such a transaction, the
+    function first asks by Paxos whether the copy was stored, and proposes a commit if so. The ballot of that question keeps
+    the copy from being stored later.
     """
     placement = intent.placement
     commits = placement is not None and _verdict(
@@ -64,9 +66,11 @@ def resolve(run: Run, bucket: Bucket, intent: Intent) -> bool:
 
 
 def find_out(shared: SharedState, run: Run, bucket: Bucket, intent: Intent) -> bool:
-    """Returns whether the intent's transaction has committed, for a client that waits, and tries again after failures. The
-    second try is at once, because an owner may just have died. Raises UnknownOutcome if no majority answers in time, or the
-    bucket was flushed.
+    """Returns whether the transaction that `intent` names has committed. Unlike `resolve`, this function tries again after
+    failures, because a client waits for the result.
+
+    The second try follows at once, because the first may have gone to an owner that has just died. Raises UnknownOutcome if
+    no majority answers in time, or if the bucket was flushed.
     """
     began_ms = shared.now.now_ms
     has_failed = False
@@ -82,8 +86,10 @@ def find_out(shared: SharedState, run: Run, bucket: Bucket, intent: Intent) -> b
 
 
 def finish(shared: SharedState, run: Run, bucket: Bucket, keys: list[bytes]) -> None:
-    """Runs an empty step on the group of each key, which stores the changes that a committed transaction has left pending
-    there. It repeats failed steps, and raises UnknownOutcome if no majority answers in time.
+    """Stores the changes that a committed transaction has left pending on these keys. The function runs a Paxos read on each
+    key, which first applies all pending changes of the keys with the same hash tag.
+
+    Failed reads are repeated. Raises UnknownOutcome if no majority answers in time.
     """
 
     def read(key: bytes, then: Callable[[object], None]) -> None:

@@ -42,8 +42,11 @@ class _Reading(WideStep, kw_only=True):
 
 class _Here(Then):
     def is_forwarded(self) -> bool:
-        """Returns True, so that this node does not forward the step. If it lacks a large collection, it refuses the step
-        instead, and the coordinator chooses another leaseholder (V4).
+        """Returns True, so that this node treats the repairing read as already forwarded, and never passes it to another
+        owner.
+
+        If this node lacks a large collection that the read needs, the read fails instead. The transaction's coordinator then
+        chooses another owner (V4).
         """
         return True
 
@@ -52,8 +55,10 @@ class _Here(Then):
 
 
 def repair(tools: Tools, bucket: Bucket, terms: Terms, keys: list[bytes]) -> None:
-    """Makes the records of these keys equal at a majority, and ends their open steps. It runs an agreed read on each group
-    that differs or is in use. It waits on a fiber, and may raise a Failure.
+    """Makes the records of these keys equal at a majority of their owners, and ends the unfinished Paxos rounds on the keys.
+
+    The function runs a Paxos read on each group of keys whose replicas differ, or that another operation uses. It waits on a
+    fiber, and may raise a Failure.
     """
     level = level_named(terms.level)
     groups = dict[bytes, Group]()

@@ -48,8 +48,9 @@ class ParticipantRequests(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether no attempt of this coordinator is old enough to hold up the collection of tombstones. If a decision
-        to abort were collected, a late attempt could still commit (V8).
+        """Returns whether all transaction attempts that this node coordinates are young enough that tombstones may be
+        collected. Otherwise the stored decision to abort an old attempt might be collected, and that attempt could then still
+        commit (V8).
         """
         oldest = next(iter(self.open), None)
         return oldest is None or self._now.now_ms - oldest.since_ms < self._config.kept_dead_ms * OLD_SHARE
@@ -95,8 +96,8 @@ class _Asked(Request):
 
 
 class Contacts:
-    """The nodes that hold a participant or a watch for one attempt or listing of this coordinator. It renews their leases
-    until the caller calls `end`.
+    """The nodes that work for one attempt of a transaction that this node coordinates, or that watch keys for one `Listing`.
+    Each node keeps its state under a lease. This object renews the leases until the caller calls `end`.
     """
 
     def __init__(self, shared: SharedState, requests: ParticipantRequests, name: bytes) -> None:
@@ -112,8 +113,8 @@ class Contacts:
         requests.deadlines.note_new()
 
     def ask(self, node: NodeId, request: ParticipantRequest, then: Then) -> None:
-        """Sends a request to a node under this object's name, and passes the reply to `then`, or None if none will come. The
-        node's lease is renewed from now on.
+        """Sends a request to a node, marked with the name of the attempt or listing. `then` gets the reply, or None if no
+        reply will come. The node's lease is renewed from now on.
         """
         peers = self._peers
         request = structs.replace(request, id=peers.next_id(), stamp=self._shared.clock.last, decision=self._name)
@@ -158,8 +159,11 @@ class Contacts:
             self._peers.post(link, encode(request))
 
     def end(self, word: int | None) -> None:
-        """Stops renewing the nodes' leases, and sends them `word`, which is ABORT or RELEASE. With None it sends nothing, and
-        the nodes look up the decision when their leases expire.
+        """Stops renewing the nodes' leases, and sends the nodes `word`. ABORT makes them drop their state, and RELEASE says
+        that the transaction has committed.
+
+        With None, nothing is sent. Each node then finds out by itself whether the transaction has committed, when its lease
+        expires.
         """
         if self._requests.open.pop(self, None) is not None and word is not None:
             for node in sorted(self.nodes):

@@ -28,7 +28,7 @@ RENEWAL_SHARE = 0.25  # A lease is renewed after this share of a request timeout
 
 @dataclass(eq=False, slots=True)
 class TransactionLease:
-    """One lease and one ballot, under which a participant holds several groups at an owner."""
+    """One lease and one Paxos ballot, under which a transaction holds several groups of keys at an owner."""
 
     peer: NodeId
     ballot: bytes
@@ -43,14 +43,18 @@ class TransactionLease:
         raise AssertionError("it takes only free groups")
 
     def lapse(self) -> None:
-        """Does nothing when a grant ends early. The promises stay, and they alone decide whether the transaction can commit."""
+        """Does nothing when the owner takes back the lease on a group early. The Paxos promises for the ballot stay, and they
+        alone decide whether the transaction can commit.
+        """
 
 
 class Voter(NodeProtocol):
-    """Compares, promises and accepts the groups of transactions at this owner.
+    """Acts as this owner's Paxos acceptor for transactions. It compares their checksums with its own records, promises their
+    ballots, and accepts their changes.
 
-    A transaction's *intent* for a group of keys is its prepared changes of that group, which stay pending until the
-    transaction is decided.
+    A *group* is the keys that share a hash tag. A transaction's *intent* for a group is its prepared changes of that group,
+    which stay pending until the transaction is decided. A *step* is one update, MULTI or script that runs under the lease of
+    a group.
     """
 
     def __init__(self, shared: SharedState, acceptor: StepAcceptor) -> None:
@@ -62,11 +66,11 @@ class Voter(NodeProtocol):
         self._deadlines = self._timers.watch(self.leases, self._config.request_timeout_ms, self._check)
 
     def unfit(self, groups: Sequence[BulkGroup], ballot: bytes) -> list[int]:
-        """Returns the positions of the groups that another step uses at this node, or whose checksums differ from this node's
-        records. It may wait, and may raise a Failure.
+        """Returns the indexes in `groups` of the groups that another step uses at this node, or whose checksums differ from
+        this node's records. The call may wait, and may raise a Failure.
 
-        A new owner that is still copying a slot has no records to compare. Its vote counts only together with that of the
-        owner that it replaces (T4).
+        This node skips the checksums of a slot that it is still copying as a new owner. That is safe because its vote then
+        counts only together with the vote of the owner that it replaces (T4).
         """
         # hot path
         if not self._acceptor.is_loaded:
@@ -95,11 +99,11 @@ class Voter(NodeProtocol):
         )
 
     def take(self, lease: TransactionLease, groups: list[BulkGroup]) -> None:
-        """Promises the lease's ballot for the groups to lock, and leases those that have an intent. `unfit` must have found
-        nothing against them.
+        """Promises the lease's ballot for the groups that the transaction writes, and adds those groups to the lease. `unfit`
+        must have accepted all `groups` before.
 
-        The key of the transaction's decision comes as a group with an empty intent. It gets only the promise, so that a node
-        which has to find out the decision does not wait for a lease.
+        The key that stores whether the transaction commits comes as a group with an empty intent. That key gets the promise
+        but is not leased, so that a node which has to find out the outcome need not wait for the lease.
         """
         # hot path
         acceptor = self._acceptor
@@ -137,9 +141,11 @@ class Voter(NodeProtocol):
             self._granter.unlock(lease, message.names)
 
     def _settle(self, name: bytes, message: UnlockGroups) -> None:
-        """Ends a transaction's Paxos ballot on one group. If this node has accepted the changes, it marks the ballot as
-        settled. If it has only promised, it withdraws the promise instead. Settling would also drop the pending changes of
-        earlier ballots, and perhaps no majority has confirmed that there are none.
+        """Ends a transaction's Paxos ballot on one group. If this node has accepted the transaction's changes, it *settles*
+        the ballot: it marks this ballot and all earlier ones as finished.
+
+        If this node has only promised the ballot, it withdraws the promise instead. Settling would drop the pending changes
+        of earlier ballots, and perhaps no majority has confirmed that there are none.
         """
         acceptor = self._acceptor
         ballot = message.ballot
@@ -154,10 +160,11 @@ class Voter(NodeProtocol):
                 acceptor.withdraw(name, ballot)
 
     def renew(self, leases: Sequence[TransactionLease]) -> None:
-        """Renews these leases of transactions, and stops the deadlines of the steps that wait for their groups until the next
+        """Renews these leases of transactions. The steps that wait for the leased groups do not time out before the next
         renewal (B6).
 
-        The first group of a lease may have only a promise, which is renewed too, so that it does not count as abandoned.
+        The first group of a lease may have a promise without an intent. That promise is renewed too, so that it does not
+        count as abandoned.
         """
         for lease in leases:
             lease.renewed_ms = self._now.now_ms

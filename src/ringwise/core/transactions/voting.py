@@ -58,11 +58,12 @@ class Frame(Struct, eq=False):
 
 
 class ParticipantVoting:
-    """Gets the votes of a majority on the groups of one participant. Its methods wait, and raise a Failure if the transaction
-    cannot commit. The caller has to `end` it.
+    """Gets the Paxos votes of a majority on the groups of a *participant*, the share of a transaction that this node runs.
+    The methods wait, and raise a Failure if the transaction cannot commit. The caller has to call `end`.
 
-    The *voters* are the other owners with which this node is a majority. A group's *intent* is the transaction's prepared
-    changes of that group. A *frame* is the groups that go to the same voters in one message, under one Paxos ballot.
+    A *group* is the keys that share a hash tag. It *differs* at an owner whose records are not those that the transaction has
+    read. A group's *intent* is the transaction's prepared changes of that group. The *voters* are the other owners with which
+    this node is a majority. A *frame* is the groups that go to the same voters in one message, under one ballot.
     """
 
     def __init__(self, tools: Tools, attempt: bytes, terms: Terms, level: Level, inquiries: int) -> None:
@@ -104,8 +105,9 @@ class ParticipantVoting:
     # -- the phases
 
     def prepare(self, to_lock: list[Group], to_check: list[Group]) -> None:
-        """Has a majority accept the intents of the groups `to_lock`, and verify that the groups `to_check` are unchanged once
-        all those are promised. Raises Conflict if a group is in use or differs.
+        """Has a majority accept the intents of the groups `to_lock`, and verify that the groups `to_check` are unchanged. The
+        verification comes after the promises for all of `to_lock`. Raises Conflict if a group differs, or if another
+        operation uses it.
         """
         # hot path
         groups = [*to_lock, *to_check]
@@ -124,9 +126,10 @@ class ParticipantVoting:
         self.wait_for_log(only_reads=not to_lock)
 
     def promise(self, group: Group) -> None:
-        """Gets a majority's promise for a group that receives a large copy. Unlike an intent, that change does not wait for
-        the transaction's decision, but takes effect as soon as it is accepted. So the voters compare their records twice
-        beforehand, the second time when all have promised.
+        """Gets a majority's promise for a group into which the transaction copies a large collection.
+
+        Unlike an intent, the copy takes effect as soon as it is accepted, so nothing can be checked afterwards. The voters
+        therefore compare their records twice now. The second comparison comes when all voters have promised.
         """
         for frames in self._in_frames([group]):
             self._promise_here(frames)
@@ -134,8 +137,9 @@ class ParticipantVoting:
             self._agree(frames, with_intents=False)
 
     def accept_promised(self) -> None:
-        """Has a majority accept the change that `promise` has prepared. This node accepts first, so that it logs the change's
-        dots before another node gets them (V2).
+        """Has a majority accept the change for which `promise` has got the promises. This node accepts first, so that its log
+        has the ids of the new versions before another node gets them. Otherwise this node could issue the same ids again
+        after a crash (V2).
         """
         self._compare_here(self.frames[0], {}, accepts=True)
         self._agree(self.frames, with_intents=True)
@@ -151,8 +155,11 @@ class ParticipantVoting:
         return found
 
     def _in_frames(self, groups: list[Group]) -> Iterator[list[Frame]]:
-        """Divides the groups into frames by their voters, and yields the lists of frames that are sent at the same time. Each
-        frame gets its ballot only then, because a voter might by now refuse an older ballot.
+        """Divides the groups into frames by their voters. Yields one list of frames at a time, which the caller sends
+        together.
+
+        The frames of a list get their ballots only when the caller asks for that list. A ballot that was made at the start
+        might be so old by then that a voter refuses it.
         """
         # hot path
         shared = self._shared
@@ -204,8 +211,8 @@ class ParticipantVoting:
                 self.frames.append(frame)
 
     def _is_in_use(self, frame: Frame, changes: list[Change]) -> bool:
-        """Returns whether the frame's groups are busy at this node: another transaction has locked one (R20), or another step
-        of this node may have issued the same dots as these changes (V2).
+        """Returns whether the frame's groups are busy at this node. They are busy if another transaction has locked one of
+        them (R20). They are also busy if another update at this node may have issued the same version ids as `changes` (V2).
         """
         # hot path
         if changes and self._tools.keys.inquiries != self._inquiries:
@@ -236,11 +243,12 @@ class ParticipantVoting:
             del acceptor.checks[self]
 
     def _compare_here(self, frame: Frame, last: dict[bytes, bytes], accepts: bool) -> None:
-        """Compares a frame's groups with this node's records once more, and with `accepts` accepts their intents. Raises
-        Conflict if a group differs, or if another step has ended on a group that the transaction has only read.
+        """Compares a frame's groups with this node's records once more. With `accepts`, this node then accepts their intents.
+        Raises Conflict if a group differs.
 
-        A voter may have compared its records just before it got the write of such a step. `last` has the settled ballots of
-        those groups from before the voters were asked.
+        Also raises Conflict if another Paxos round has finished meanwhile on a group that the transaction has only read. A
+        voter may have compared its records just before it got the write of that round. For each such group, `last` has the
+        newest ballot that had finished before the voters were asked.
         """
         # hot path
         acceptor = self._acceptor
@@ -255,8 +263,10 @@ class ParticipantVoting:
             self._voter.accept(lease, frame.sent)
 
     def _ask(self, frames: list[Frame], with_intents: bool) -> list[dict[NodeId, list[int]]]:
-        """Sends each frame to its voters, and waits for their votes. Returns for each frame the voters that have refused it,
-        each with the positions of the groups that are in use or differ there. Raises Busy if a voter is lost.
+        """Sends each frame to its voters, and waits for their votes. Raises Busy if a voter does not answer, or cannot vote.
+
+        Returns a dict for each frame. The dict maps each voter that has objected to the indexes of the groups that are in use
+        or differ at that voter.
         """
         # hot path
         patience_ms = partial(self._patience_with_queue_ms, self._patience_ms())
@@ -266,8 +276,11 @@ class ParticipantVoting:
         return [self._unfit_in(frame.voters, each.votes) for frame, each in zip(frames, rounds, strict=True)]
 
     def _begin_round(self, frame: Frame, with_intents: bool, patience_ms: Callable[[], float]) -> Future:
-        """Sends a frame to its voters, and returns a future that gets the round when it has ended. Without `with_intents`,
-        they only promise. No other owner can stand in for a voter, because none has compared the groups.
+        """Sends a frame to its voters, and returns a future. The future gets the `Round` with the votes when the voting is
+        over.
+
+        Without `with_intents`, the voters only promise the ballot. No other owner is asked in place of a silent voter,
+        because no other owner has compared the groups with its records.
         """
         sent = frame.sent
         lease = frame.lease
@@ -284,14 +297,16 @@ class ParticipantVoting:
         return ended
 
     def _patience_with_queue_ms(self, patience_ms: float) -> float:
-        """Returns `patience_ms` plus some time for each group that is leased at this node. A voter may have to serve those
-        too, and is then only busy, not lost.
+        """Returns how long to wait for a voter: `patience_ms`, plus some time for each group that any operation has leased at
+        this node. The voter may have to serve those operations first, and must not count as failed for that.
         """
         return patience_ms + MS_A_KEY * len(self._acceptor.granter.names)
 
     def _patience_ms(self) -> float:
-        """Returns how long to wait for a silent voter. The time grows with each earlier failure of the transaction. If votes
-        wait for disks, it is a whole request timeout, because another voter would be no faster.
+        """Returns how long to wait for a silent voter before the transaction tries another one. The time grows with each
+        earlier failure of a voter in this transaction.
+
+        If votes have to be synced to disks, the time is a whole request timeout, because another voter would be no faster.
         """
         shared = self._shared
         if self.level.synced or shared.store.waits_for_sync:
@@ -324,8 +339,11 @@ class ParticipantVoting:
     # -- the end
 
     def end(self, is_settled: bool) -> None:
-        """Releases all groups at this node and at the voters, over several turns if there are many. `is_settled` says that
-        the changes are stored, or will never commit. Otherwise they stay pending.
+        """Releases all groups at this node and at the voters. Many groups are released over several iterations of the event
+        loop.
+
+        `is_settled` says that the transaction's changes are stored, or will never commit. Without it, the intents stay
+        pending.
         """
         # hot path
         shared = self._shared
@@ -353,8 +371,8 @@ class ParticipantVoting:
 
 
 def renew(tools: Tools, frames: list[Frame]) -> None:
-    """Renews the leases of these frames at this node and at their voters. Each voter gets one message, however many frames it
-    has.
+    """Renews the leases under which transactions hold groups of keys. Each `Frame` has one such lease, which is renewed at
+    this node and at the other owners in `Frame.voters`. Each of these owners gets one message for all its leases.
     """
     tools.voter.renew([each.lease for each in frames])
     ballots = defaultdict[NodeId, list[bytes]](list)

@@ -51,7 +51,9 @@ Callback = Callable[[bytes | None], None]  # gets the merged state, or None if t
 
 @dataclass(eq=False)
 class MissingChanges:
-    """Describes one request for the changes that a state of a key lacks, and has the callbacks that wait for the result."""
+    """Describes one request to a peer for the changes that this node's copy of a key lacks. Has the callbacks that wait for
+    the result.
+    """
 
     slot: int
     row_key: bytes
@@ -68,8 +70,8 @@ class MissingChanges:
             (self.impatient if peer_waits else self.patient).append(then)
 
     def note_slow(self) -> None:
-        """Notes that fetching the changes will take long. Each callback for which a peer waits gets None at once, so that the
-        peer gets its answer in time.
+        """Notes that fetching the changes will take long. Some callbacks have to answer a request of another node. These
+        callbacks get None at once, so that the request does not time out.
         """
         self.is_slow = True
         self._answer_impatient(None)
@@ -91,11 +93,11 @@ RunTransfer = Callable[[Transfer, bytes], Transferred]  # also gets the result o
 
 
 class CatchUp(NodeProtocol):
-    """Gets the changes of a large collection that this node lacks from another owner, and answers such questions of other
-    nodes.
+    """Gets the changes of a large collection that this node lacks from another owner, the *peer*. Also answers such questions
+    of other nodes.
 
-    Few changes come as a delta. For a very large collection, a *transfer* builds the new state in the background, in bounded
-    memory.
+    A *state* is the content of a key's record. A few changes come in one message as a *delta*, a record with only the changed
+    members. For a very large collection, a *transfer* builds the new state in the background, in bounded memory.
     """
 
     def __init__(self, shared: SharedState, staged: StagedCopies) -> None:
@@ -113,10 +115,10 @@ class CatchUp(NodeProtocol):
         return self._transfers.has_since(row_key, self._now.now_ms - self._timeout_ms / 4)
 
     def is_backlogged(self, row_key: bytes, local: bytes) -> bool:
-        """Returns whether this node should refuse further deltas of a collection, and leave them to hints.
+        """Returns whether this node should refuse further deltas of a collection, so that their senders keep them as hints.
 
-        That is so while a long transfer of the collection is under way, and the record `local` has already taken many changes
-        out of order. Each such change makes the next one slower.
+        That is so if a long transfer of the collection is under way, and this node's record `local` has already taken many
+        changes out of order. Each such change makes the next one slower.
         """
         if not (self._transfers.running and self.is_copying(row_key)):
             return False
@@ -125,7 +127,9 @@ class CatchUp(NodeProtocol):
         return deltas.is_delta(local) and len(local) > BACKLOG_BYTES_MAX
 
     def is_long_join(self, row_key: bytes, local: bytes, record: bytes) -> bool:
-        """Returns whether a peer's record has to go to `join`, because a plain merge might keep very many members in memory."""
+        """Returns whether the caller has to use the method `join` to merge a peer's `record` into this node's record `local`.
+        That is so if a plain merge might keep very many members in memory.
+        """
         return long_join.may_be_long(local, record) and self._responder.goes_by_ranges(row_key, local)
 
     def bring(
@@ -138,12 +142,12 @@ class CatchUp(NodeProtocol):
         peer_waits: bool = False,
         is_string: bool = False,
     ) -> None:
-        """Fetches the changes of a key that this node lacks from the peer, and merges them into this node's record. `then`
-        gets the merged state, or None if that has failed.
+        """Fetches from the peer the changes of a key that this node lacks, and merges them into this node's record. `then`
+        gets the merged state, or None after a failure.
 
-        `peer_waits` says that the peer waits for this node's answer to a request. `then` gets None as soon as it is clear
-        that the changes do not fit into one frame, so that the answer is not late; the fetch goes on. `is_string` says that
-        the peer has a string, which it sends in one frame.
+        `peer_waits` says that the peer waits for this node's answer to a request. In that case, `then` gets None early if the
+        changes do not fit into one message, so that the answer is not late. The fetch still goes on. `is_string` says that
+        the peer's value is a string, which always comes in one message.
         """
         local = self._store.find(slot, row_key)
         if local is None:
@@ -154,8 +158,8 @@ class CatchUp(NodeProtocol):
             self._share(peer, missing, partial(self._catch_up, peer, is_string), then, peer_waits)
 
     def fetch(self, peer: NodeId, slot: int, row_key: bytes, local: bytes, then: Callback) -> None:
-        """Fetches the changes that the state `local` lacks from the peer, for a reader. `then` gets the merged state, or None
-        if that has failed. This node's own record stays as it is.
+        """Fetches from the peer the changes that the state `local` lacks, in order to answer a read. `then` gets the merged
+        state, or None after a failure. This node's own record stays as it is.
         """
         missing = MissingChanges(slot, row_key, local, is_stored=False)
         self._share(peer, missing, partial(self._catch_up, peer, False), then)
@@ -167,8 +171,9 @@ class CatchUp(NodeProtocol):
         self._rewrite(record[:CHECKSUM_BYTES], slot, row_key, lambda transfer, _: transfer.join_whole(record), then)
 
     def purge(self, slot: int, row_key: bytes, wall_ms: int, then: Callback) -> None:
-        """Rewrites a large collection without the members that have expired or were deleted by `wall_ms`, and without those
-        of replaced types (purges.py). `then` gets the new state, or None if that has failed.
+        """Rewrites a large collection without the members that have expired or were deleted by the time `wall_ms`. Also drops
+        a collection that a value of another type has replaced under the same key (purges.py). `then` gets the new state, or
+        None after a failure.
         """
         self._rewrite(b"", slot, row_key, lambda transfer, _: transfer.purge(wall_ms), then)
 
@@ -177,8 +182,10 @@ class CatchUp(NodeProtocol):
         self._share(source, missing, partial(self._transfer, run), then)
 
     def _share(self, source: bytes, new: MissingChanges, work: Work, then: Callback, peer_waits: bool = False) -> None:
-        """Starts `work` as a job, whose result goes to `then`. If a job already brings the same changes, `then` waits for
-        that job instead. `source` is the peer, or another name for the work.
+        """Starts `work` as a background job for the request `new`, and passes the result to `then`. If a job with the same
+        `source` already does this for the key, `then` waits for that job instead.
+
+        `source` is the id of the peer. For work without a peer, it is any bytes that identify the work.
         """
         name = source, new.row_key, new.is_stored
         missing = self._under_way.setdefault(name, new)
@@ -198,10 +205,11 @@ class CatchUp(NodeProtocol):
     # -- the work of a job
 
     def _catch_up(self, peer: NodeId, is_string: bool, job: Job, missing: MissingChanges) -> bytes | None:
-        """Gets the missing changes from the peer, and returns the merged state, or None if that has failed.
+        """Gets the missing changes from the peer, and returns the merged state, or None after a failure.
 
-        It takes the cheapest way that works: a delta in one frame; all versions that this node has not seen, in several
-        frames; or a copy of the peer's collection, made by comparing ranges of members.
+        The method takes the first of three ways that works. It asks for a delta in one message. Next, it fetches all versions
+        that this node has not seen, in several messages. Last, it copies the peer's collection by comparing the hashes of
+        ranges of members.
         """
         local = missing.local
         fetcher = Fetcher(job, peer, missing.slot, missing.row_key)
@@ -222,10 +230,11 @@ class CatchUp(NodeProtocol):
         return self._transfer(partial(self._mirror, fetcher, missing), job, missing)
 
     def _mirror(self, fetcher: Fetcher, missing: MissingChanges, transfer: Transfer, earlier: bytes) -> Transferred:
-        """Makes a copy of the peer's collection, the mirror, and returns the mirror and its merge with the local state.
+        """Builds a local copy of the peer's collection. Returns that copy, and the result of merging it with this node's
+        state.
 
-        It starts from the state here that is most like the peer's, so that few members have to be sent. `earlier` is the
-        result of the previous transfer of the key, or b"".
+        The copy starts from whichever state at this node is most like the peer's, so that few members have to be sent. One
+        candidate is `earlier`, the result of the previous transfer of the key, which is b"" if there was none.
         """
         like = (self._store.find(missing.slot, missing.row_key) if missing.is_stored else earlier) or missing.local
         like = self.staged.next_body(missing.row_key, like) or like
@@ -249,8 +258,8 @@ class CatchUp(NodeProtocol):
         return self._keep(missing, b"", joined) if missing.is_stored else joined
 
     def _merge(self, job: Job, missing: MissingChanges, record: bytes) -> bytes | None:
-        """Merges the record that the peer has sent with the state that this node asked with, and stores the result unless it
-        is only for a reader. Returns the merged state, or None if the record is damaged or cannot be stored.
+        """Merges `record`, which the peer has sent, with this node's state `missing.local`. Stores the result if
+        `missing.is_stored`. Returns the merged state, or None if `record` is damaged or the result cannot be stored.
         """
         local = missing.local
         if not record:
@@ -293,8 +302,8 @@ class CatchUp(NodeProtocol):
         return self._shared.incoming.store(slot, row_key, local, state, merge, put)
 
     def _log_as_sent(self, sent: bytes, slot: int, row_key: bytes, local: bytes, merged: bytes) -> None:
-        """Stores the state `merged` in place of `local`, but logs only the record that the peer has `sent`, which a replay
-        merges again. Does nothing if the merge has changed nothing.
+        """Stores the state `merged` in place of this node's state `local`. The commit log gets only `sent`, the record that
+        the peer has sent. A replay of the log merges that record with `local` again. Does nothing if `merged` equals `local`.
         """
         if merged != local:
             base = local[:CHECKSUM_BYTES]

@@ -71,10 +71,9 @@ class _Attempt(NamedTuple):
 
 
 class Copying(NodeProtocol):
-    """Builds large collections for commands such as COPY, and sends them in chunks to the owners of the target key.
+    """Builds large collections for commands such as COPY, and sends them in parts to the owners of the target key.
 
-    The owners *stage* the result, the *body*: they keep it aside, invisible, until a step stores it under the key. These jobs
-    need not hold up tombstone collection (V8), because a body has only new dots, and so cannot bring back a deleted version.
+    The owners *stage* such a *large copy*: they keep it aside, invisible, until the command stores it under the key.
     """
 
     def __init__(self, shared: SharedState, local: StagedCopies) -> None:
@@ -111,16 +110,18 @@ class Copying(NodeProtocol):
                     outcome = copy.build(content)
             then(outcome)
 
+        # V8: the job need not hold up the collection of tombstones. A copy has only new dots, so it cannot bring back a
+        # deleted version.
         self._shared.jobs.start(run, holds_records=never)
 
     def stage_in_step(
         self, command: object, sources: object, bucket: Bucket, key: bytes, content: Content
     ) -> Outcome | Unstaged:
-        """Returns the outcome of staging a copy for a step, if an earlier attempt of this very command has staged it from
-        equal `sources`.
+        """Returns the outcome of staging a copy for a command that runs under a lease, and so cannot wait for the copy. There
+        is such an outcome if an earlier try of the same `command` object has staged the copy from equal `sources`.
 
-        Otherwise returns an `Unstaged`, with which the caller stages the copy, and then runs the command again. Returns Busy
-        if the sources have changed during each of `ATTEMPTS_MAX` copies.
+        Otherwise returns an `Unstaged`. The caller uses that object to stage the copy, and then runs the command again.
+        Returns Busy if the sources have changed during each of `ATTEMPTS_MAX` copies.
         """
         last = self._attempts.get(id(command))
         if last is not None and (last.sources == sources or last.number == ATTEMPTS_MAX):
@@ -147,8 +148,8 @@ class Copying(NodeProtocol):
             del self._earlier[next(iter(self._earlier))]
 
     def _forget_attempts(self) -> float:
-        """Forgets the attempts to stage a copy that are so old that the owners have dropped their bodies. Returns the time at
-        which the next one expires.
+        """Forgets the outcomes of old attempts to stage a copy, because the owners have dropped those copies by now. Returns
+        the time at which the next outcome expires.
         """
         kept_ms = KEPT_TIMEOUTS * self._timeout_ms
         since_ms = self._now.now_ms - kept_ms
@@ -157,10 +158,10 @@ class Copying(NodeProtocol):
         return min((each.ended_ms + kept_ms for each in self._attempts.values()), default=inf)
 
     def ask_if_lost(self, slot: int, row_key: bytes, stub: bytes, then: Callable[[bool], None]) -> None:
-        """Asks all owners whether they still have a large copy, either staged or in their record. `stub` identifies the copy
-        by its checksum and context.
+        """Asks all owners of a key whether they still have a large copy, either staged or in their record of the key. `stub`
+        identifies the copy by its checksum and its version vector.
 
-        Calls `then` with True only if every owner answers that it lacks the copy.
+        Calls `then` with True if every owner answers that it lacks the copy, and otherwise with False.
         """
         topology = self._topology
         owners = [each for each in topology.sets[topology.owner_set[slot]].writers if each not in topology.former]
@@ -169,8 +170,8 @@ class Copying(NodeProtocol):
 
 
 class _Owners(NodeProtocol):
-    """Sends the messages of a large copy to the owners of its target, which may include this node. A slow answer does not
-    make an owner count as late (R6).
+    """Sends the messages that copy a large collection to the owners of the target key, which may include this node. A slow
+    answer to these messages does not make this node suspect the owner (R6).
     """
 
     def __init__(self, shared: SharedState, local: StagedCopies) -> None:
@@ -212,8 +213,8 @@ class _Owners(NodeProtocol):
 
 
 class _Copy(NodeProtocol):
-    """Builds one large copy on the fiber of a job, and *stages* it: the owners of the target key keep it aside until a step
-    stores it under that key.
+    """Builds one copy of a large collection on the fiber of a job, and sends it in *chunks*, each of which has some of the
+    members. The owners of the target key *stage* the copy: they keep it aside until the command stores it under that key.
     """
 
     def __init__(
@@ -259,11 +260,12 @@ class _Copy(NodeProtocol):
         return self._peers.next_id(), self._topology.epoch, self._slot, self._row_key
 
     def _send(self, chunks: _Chunks[P], message_of: Callable[[int, P], NextChunk]) -> P | Failure | None:
-        """Sends the owners one chunk after another, while a worker builds the next, and returns the last chunk once enough
-        owners have all of them.
+        """Sends the owners one chunk after another, while a worker builds the next. Returns the last chunk once enough owners
+        have all chunks.
 
-        Returns a Failure if a chunk cannot be built, or too many owners drop out. Returns None if too few are up at the
-        start, or if one lacks the earlier copy that is to be amended.
+        Returns a Failure if a chunk cannot be built, or if too many owners drop out. Returns None if too few owners are up at
+        the start. Also returns None if the chunks have only the differences from an earlier copy, and an owner lacks that
+        copy.
         """
         replicas = self._topology.in_scope(self._topology.owner_set[self._slot], self._level.write_scope)
         need = replicas.needed(self._level.w)
@@ -289,10 +291,10 @@ class _Copy(NodeProtocol):
         return chunk
 
     def _build_chunk(self, chunks: _Chunks[P]) -> P | Failure:
-        """Has a worker build the next chunk, and returns it, or the Failure if that fails.
+        """Has a worker take the next chunk from the generator `chunks`. Returns the chunk, or a Failure.
 
-        If the builder has to sort more than fits into memory, it hands back sorted portions, which this method writes to the
-        disk.
+        If the generator has to sort more members than fit into memory, it first yields sorted portions of them. This method
+        writes those portions to the disk.
         """
         try:
             built = self._compute(chunks, None)
@@ -311,10 +313,8 @@ class _Copy(NodeProtocol):
         return built
 
     def _spill(self, run: Tree) -> Tree:
-        """Writes `run`, a tree with one sorted portion of the entries, to the disk, and returns an equal tree that refers to
-        the written pages.
-
-        Raises WritesStopped if they cannot be written.
+        """Writes `run`, a B-tree with one sorted portion of the collection's members, to the disk. Returns an equal tree that
+        refers to the written pages. Raises WritesStopped if the pages cannot be written.
         """
         try:
             trees: list[Tree] = self._job.wait(partial(self._store.stage, self._slot, self._row_key, [run]))

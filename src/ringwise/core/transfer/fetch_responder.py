@@ -37,11 +37,12 @@ class _Supplement:
 
 
 class FetchResponder(NodeProtocol):
-    """Answers the nodes that fetch missing changes of a large collection. It keeps each answer while its pages are being
-    fetched.
+    """Answers the peers that fetch the changes that they lack of a large collection. A peer fetches an answer in *pages* of
+    PAGE_BYTES, and this node keeps the answer meanwhile.
 
-    An answer is a *supplement*, which has all versions that the peer has not seen. A very large collection is instead
-    compared by the hashes of ranges of its members.
+    The usual answer is a *supplement*, which has all versions that the peer has not seen. For a very large collection, the
+    nodes *compare ranges* instead: the peer asks a series of questions about the hashes of ranges of members. All these
+    questions refer to one *compared state*, the record that this node had at the first question.
     """
 
     def __init__(self, shared: SharedState) -> None:
@@ -53,14 +54,13 @@ class FetchResponder(NodeProtocol):
         self._timer = self._timers.add(self._drop_old)
 
     def goes_by_ranges(self, row_key: bytes, record: bytes) -> bool:
-        """Returns whether this record is so large that the nodes compare it range by range, rather than send a supplement.
-
-        They compare ranges if either node's record is that large. A bucket that stores no pages never does.
+        """Returns whether this record is so large that the nodes compare ranges, rather than send a supplement. One such
+        record at either node is enough. The result is always False in a bucket that stores each collection as a single value.
         """
         return may_have_pages(row_key) and reconciliation.is_worth_ranges(record)
 
     def serve(self, link: Link, message: Fetch) -> None:
-        """Sends a peer one page of the changes that it lacks of a key. If a worker first has to make the answer, the peer
+        """Sends a peer one page of the answer to its question about a key. If a worker first has to make the answer, the peer
         gets NOT_READY, and asks again.
         """
         slot = message.slot
@@ -103,8 +103,8 @@ class FetchResponder(NodeProtocol):
             self._reply(link, message, b"", messages.OVERLOADED)
 
     def _named_in(self, message: Fetch) -> bytes:
-        """Returns the earlier state of the key with which the peer's comparison of ranges began. Returns b"" if the question
-        belongs to no such comparison, or this node has dropped the state.
+        """Returns the compared state to which the question in `message` refers. Returns b"" if the question is not about
+        ranges, or if this node has dropped that state.
         """
         if (about := reconciliation.ranges_in(message.asked)) is None:
             return b""
@@ -129,8 +129,8 @@ class FetchResponder(NodeProtocol):
         return partial(reconciliation.answer, state, about)
 
     def _make_room(self) -> bool:
-        """Returns whether this node can keep one more answer. If necessary, it drops the least recently used one that was
-        sent completely.
+        """Returns whether this node can keep one more answer. If necessary, it makes room by dropping the least recently used
+        of the answers that it has sent completely.
         """
         if len(self._in_progress) + len(self._supplements) < SUPPLEMENTS_MAX:
             return True

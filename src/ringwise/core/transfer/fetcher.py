@@ -31,11 +31,11 @@ class Fetcher:
         self._row_key = row_key
 
     def read(self, digest: bytes) -> bytes | None:
-        """Tells the peer what this node has of the key, in `digest`, and returns the missing changes, which the peer sends in
-        one frame.
+        """Asks the peer for the changes of the key that this node lacks, and returns them. `digest` tells the peer which
+        versions this node has. Returns None if this node lacks nothing.
 
-        If they are too large, the result is a stub, which has only the peer's checksum and context. Returns None if this node
-        lacks nothing.
+        If the changes do not fit into one message, the result is a placeholder with only the checksum and the version vector
+        of the peer's record.
         """
         reply = self._ask(Read(*self._head(), False, [self._slot], [self._row_key], [digest]), ReadReply)
         if reply is None or reply.refused:
@@ -43,11 +43,12 @@ class Fetcher:
         return reply.differing[0][1] if reply.differing else None
 
     def fetch(self, question: bytes, *, waits_for_room: bool = False, survives_loss: bool = False) -> bytes:
-        """Fetches the peer's answer to a question page by page, checks it, and returns it. It asks again while the peer is
-        still making the answer.
+        """Fetches the peer's answer to a question in several messages, verifies the answer's checksum, and returns the
+        answer.
 
-        With `waits_for_room`, it also asks again if the peer is overloaded, or lacks the topology. With `survives_loss`, it
-        asks again if a page does not come.
+        The method asks again while the peer is still making the answer. With `waits_for_room`, it also asks again if the peer
+        is overloaded, or has an older topology than this node. With `survives_loss`, it asks again if a message does not
+        come.
         """
         passing = [messages.NOT_READY, *([messages.OVERLOADED, messages.BEHIND] if waits_for_room else [])]
         for tries in range(TRIES_MAX):

@@ -94,10 +94,8 @@ class OlderRestoreReceiver(NodeProtocol):
         self._assembly: Assembly | None = None
 
     def load(self, backup: str, offset: int, size: int, piece: bytes, done: Callable[[Failure | None], None]) -> None:
-        """Takes one piece of a batch of `size` bytes, which begins at `offset` in the batch. After the last piece, it checks
-        and stores the batch.
-
-        Calls `done` with a Failure, or with None.
+        """Takes one `piece` of a batch. The batch has `size` bytes, and the piece begins at `offset` in it. After the last
+        piece, the method checks and stores the batch. Calls `done` with a Failure, or with None after a success.
         """
         self._receiver.run(partial(self._load, backup, offset, size, piece), done)
 
@@ -129,7 +127,8 @@ class OlderRestoreReceiver(NodeProtocol):
     def _take_chunk(self, job: Job, backup: str, assembly: Assembly, is_complete: bool) -> None:
         """Stores a restored collection if it `is_complete`, and otherwise keeps it until its next chunk comes.
 
-        `assembly` has the chunks so far. Their pages are written to the disk first if they take too much memory.
+        `assembly` has the part of the collection that has come so far, as B-trees. The pages of these trees are first written
+        to the disk if they take too much memory.
         """
         row_key = assembly.head.row_key
         slot = slot_of_row(row_key)
@@ -146,11 +145,11 @@ class OlderRestoreReceiver(NodeProtocol):
 
 
 def checked(data: bytearray, assembly: Assembly | None = None) -> CheckedBatch | tuple[Assembly, bool]:
-    """Decodes and checks a batch of `RW.RESTORE LOAD`, and returns its rows.
+    """Decodes and checks a batch of `RW.RESTORE LOAD`, which has either whole records or one part of a large collection.
 
-    If the batch is a chunk of a large collection, it returns `assembly` extended by that chunk, and whether the collection is
-    complete. Raises RecordDamaged or msgspec.DecodeError for bad input, and PageUnreadable if a page of an earlier chunk
-    cannot be read.
+    For whole records, returns a `CheckedBatch`. For a part, returns `assembly` with that part added, and whether the
+    collection is now complete. `assembly` has the earlier parts. Raises RecordDamaged or msgspec.DecodeError for bad input,
+    and PageUnreadable if an earlier part cannot be read from the disk.
     """
     batch = _decode_batch(data)
     if not isinstance(batch, RestoredChunk):
@@ -174,14 +173,16 @@ def _slot_of(row_key: bytes) -> int:
 
 
 def needs_chunks(row_key: bytes, record: bytes) -> bool:
-    """Returns whether the record is a collection that its owners store in pages."""
+    """Returns whether `RW.RESTORE LOAD` has to send this record in several parts. That is so for a collection that its owners
+    store as the pages of a B-tree, rather than as one value.
+    """
     state = collection_in(record)
     return state is not None and state.rows.size > 0 and not is_inline(state) and may_have_pages(row_key)
 
 
 def chunks_of(row_key: bytes, record: bytes) -> Iterator[bytes]:
-    """Yields the encoded chunks in which `RW.RESTORE LOAD` sends a large collection. Raises PageUnreadable if a page cannot
-    be read.
+    """Splits a large collection into parts of about CHUNK_BYTES, and yields each part as an encoded batch for `RW.RESTORE
+    LOAD`. Raises PageUnreadable if the collection cannot be read from the disk.
     """
     state = collection_in(record)
     assert state is not None
@@ -206,10 +207,11 @@ def chunks_of(row_key: bytes, record: bytes) -> Iterator[bytes]:
 
 
 class Assembly(Struct, frozen=True):
-    """Has the chunks of one restored collection that have come so far. Its methods raise RecordDamaged if the chunks are
-    invalid.
+    """Has the *chunks*, the successive parts of one large collection, that a restore has sent so far. The methods raise
+    RecordDamaged if the chunks are invalid. An assembly never changes, so a chunk that was refused can come again.
 
-    An assembly never changes, so a chunk that was refused can come again.
+    Each data type in the collection has three B-trees: the members, the removed fields, and an index that is derived from the
+    members, such as the order by score.
     """
 
     head: _Head
@@ -235,7 +237,7 @@ class Assembly(Struct, frozen=True):
 
     @property
     def stamp(self) -> int:
-        """Returns the greatest stamp in the collection so far."""
+        """Returns the greatest timestamp in the chunks so far."""
         return max(
             self.ballots_stamp, *(each.stamp for each in self.totals), *(each.stamp for each in self.rest.siblings)
         )
@@ -245,8 +247,8 @@ class Assembly(Struct, frozen=True):
         return sum(tree.memory_bytes for tree in self.trees)
 
     def with_chunk(self, chunk: RestoredChunk) -> Self:
-        """Checks the next chunk, and returns an assembly that has it, too. It runs in a worker, and also raises
-        PageUnreadable.
+        """Checks the next chunk, and returns a new assembly that includes that chunk. Call it in a worker thread. Raises
+        PageUnreadable if an earlier chunk cannot be read from the disk.
         """
         trees = list(self.trees)
         totals = list(self.totals)
@@ -294,7 +296,9 @@ class Assembly(Struct, frozen=True):
         return without_content(self.head.content_types[body], 0, 0)
 
     def _rows_in(self, body: int, keys: list[bytes], values: list[bytes]) -> tuple[list[bytes], list[Row]]:
-        """Decodes and checks entries of the tree of members. Returns the names of the members, and the versions of each."""
+        """Decodes and checks entries of the B-tree of members. Returns the names of the members, and the versions of each
+        member. `body` is the index of the members' data type in `head.content_types`.
+        """
         role = self.head.content_types[body]
         rows = list(map(_decode_row, values))
         context = Progress.of(self.rest)
@@ -315,10 +319,10 @@ class Assembly(Struct, frozen=True):
         return names, rows
 
     def _demanded(self, body: int, names: list[bytes], rows: list[Row]) -> int:
-        """Returns the combined hash of the entries that these members must have in the collection's other two trees: the
-        removed fields and the second index.
+        """Computes the entries that these members require in the tree of removed fields and in the derived index. Returns the
+        combined hash of those entries, against which the caller checks the entries that were sent.
 
-        The sender's entries for these trees are checked against this hash. `body` is the number of the members' type.
+        `rows` has the versions of each member. `body` is the index of the members' data type in `head.content_types`.
         """
         stamps = zip(names, map(self._empty(body).removal_stamp, rows), strict=True)
         derivation = DERIVATIONS.get(self.head.content_types[body])

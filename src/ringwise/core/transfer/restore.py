@@ -97,7 +97,9 @@ class RestoreReceiver(NodeProtocol):
         return self._topology.document.restoring if self._topology.document is not None else ""
 
     def update_condition(self) -> None:
-        """Shows in the node's status whether a restore is under way. If none is, it also drops the streams and the notes."""
+        """Shows in the node's status whether a restore is under way. If no restore is under way, the method also drops the
+        streams and the notes.
+        """
         if self.backup:
             self._conditions.set(
                 "restoring",
@@ -170,9 +172,10 @@ class RestoreReceiver(NodeProtocol):
         self.wait_for_disk(job, partial(self.notes.add, note))
 
     def _take_stream(self, name: bytes, position: int) -> _Stream:
-        """Removes a stream from the table and returns it, so that no other request uses it. Position 0 begins a new stream.
+        """Removes the stream `name` from the open streams and returns it, so that no other request uses it meanwhile. A
+        `position` of 0 begins a new stream.
 
-        Raises Refused if the stream has not had exactly `position` bytes, and Overloaded if there are too many streams.
+        Raises Refused if the stream has not received exactly `position` bytes, and Overloaded if there are too many streams.
         """
         stream = self._streams.pop(name, None)
         if not position:
@@ -213,7 +216,9 @@ class RestoreReceiver(NodeProtocol):
         self._store_collections(job, backup, ingestion)
 
     def _store_collections(self, job: Job, backup: str, ingestion: Ingestion) -> None:
-        """Stores the large collections whose pages are on the disk by now."""
+        """Stores the records of the large collections that `ingestion`, a bulk load, has completed. A collection is complete
+        once the B-tree pages with its members are on the disk.
+        """
         while staged := ingestion.take_collections(COLLECTIONS_AT_ONCE):
             for row_key, state in staged.items():
                 self.replace(backup, row_key, state)
@@ -250,10 +255,11 @@ class RestoreReceiver(NodeProtocol):
             raise Overloaded("restore", 1)
 
     def admit(self, backup: str, slots: Iterable[int], prefixes: Iterable[bytes], stamp: int) -> None:
-        """Checks that this node may store a batch, and advances its clock to `stamp`, the batch's greatest.
+        """Checks that this node may store a batch, and advances the node's clock to `stamp`, the greatest timestamp in the
+        batch. `slots` and `prefixes` name the slots and the buckets of the batch's keys.
 
-        Raises Refused if this backup is not being restored, the node does not own one of the slots, one of the buckets
-        `prefixes` does not exist, or the stamp is impossible.
+        Raises Refused if this backup is not being restored, or if the store cannot write. Also raises Refused if this node
+        does not own one of the slots, if one of the buckets does not exist, or if no clock can have made `stamp`.
         """
         self.check_backup(backup)
         topology = self._topology
@@ -280,12 +286,16 @@ class RestoreReceiver(NodeProtocol):
         self._shared.jobs.start(work_and_answer)
 
     def checked_by_worker(self, job: Job, check: Callable[[], T]) -> T:
-        """Returns the result of a check of a client's bytes, which a worker runs. Any error of the check becomes Refused."""
+        """Has a worker thread run `check`, which validates bytes from a client, and returns the result. Raises Refused if
+        `check` raises any error.
+        """
         result: T = self._wait(job, partial(self._store.compute, check), "the batch is malformed")
         return result
 
     def wait_for_disk(self, job: Job, request: Callable[[Callable[..., None]], object]) -> Any:
-        """Makes a request that writes to the disk, and returns what its callback gets. Any error becomes Refused."""
+        """Calls `request`, which starts a write to the disk and takes a callback. Waits for the callback, and returns the
+        value that the callback gets. Raises Refused after any error.
+        """
         return self._wait(job, request, "this node cannot write to its disk")
 
     def _wait(self, job: Job, request: Callable[[Callable[..., None]], object], failure: str) -> Any:
@@ -302,8 +312,8 @@ class RestoreReceiver(NodeProtocol):
 
 
 def encode_batch(batch: RowBatch) -> bytes:
-    """Returns the bytes in which `ringwise restore` sends a batch. They begin with a checksum, because the pages of large
-    collections have none of their own.
+    """Returns the bytes in which `ringwise restore` sends a batch of rows. The bytes begin with a checksum, because a batch
+    may have B-tree pages of large collections, and such pages have no checksum of their own.
     """
     return with_checksum(msgpack.encode(batch))
 
@@ -317,10 +327,11 @@ def check_encoded_batch(data: bytes | bytearray) -> CheckedBatch:
 
 
 def check_batch(batch: RowBatch) -> CheckedBatch:
-    """Checks a batch from a client for what is taken on trust from a member: the slot of each key, the content of each
-    record, and the form of each page.
+    """Checks a batch of rows that a client sends to restore a backup, and returns it as a `CheckedBatch`. Raises
+    RecordDamaged or msgspec.DecodeError if the batch is invalid.
 
-    The members of a large collection are not decoded. Raises RecordDamaged or msgspec.DecodeError if the batch is invalid.
+    The function checks the slot of each key, the content of each record, and the structure of each B-tree page of a large
+    collection. It does not decode the members in those pages. Batches from other nodes are trusted without these checks.
     """
     keys = batch.keys + [each.key for each in batch.pages]
     row_keys = row_keys_in(keys)
@@ -338,11 +349,11 @@ def check_batch(batch: RowBatch) -> CheckedBatch:
 
 
 def _check_row(row_key: bytes, record: bytes, states: dict[bytes, bytes]) -> int:
-    """Checks a restored record, which for a large collection is only its head without the pages, and returns its greatest
-    stamp.
+    """Checks a restored record, and returns the greatest timestamp in it. Raises RecordDamaged if the record is invalid. The
+    record of a large collection may have only metadata, since the members come separately.
 
-    If the memtable keeps the record in another form, that form is added to `states`. Raises RecordDamaged if the record is
-    invalid.
+    If the memtable needs the record as a decoded collection rather than as bytes, the function adds that collection to
+    `states`, under `row_key`.
     """
     if not is_head(record):
         stamp = check_record(record)

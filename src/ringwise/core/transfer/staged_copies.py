@@ -51,19 +51,22 @@ class _Copy:
 
 
 class StagedCopies(NodeProtocol):
-    """Receives the chunks of large copies, such as those of COPY, whose target key this node owns.
+    """Receives copies of large collections, such as those of COPY, whose target key this node owns. A copy comes in *chunks*,
+    each of which has some of the members.
 
-    It *stages* each finished copy, the *body*: it keeps the body aside until a step *places* it under its key, or it is given
-    up. That step sends only a *stub*, with the checksum and the context of the result.
+    This node *stages* each finished copy, the *body*: it keeps the body aside until the command *places* it under its key, or
+    gives it up. To place a copy, the command sends only a *stub*, which has the checksum and the version vector of the
+    resulting record.
     """
 
     def __init__(
         self, shared: SharedState, is_pending: Callable[[int], bool], is_proposed: Callable[[bytes], bool]
     ) -> None:
-        """Begins without any copy. The two functions tell whether a step may still place a copy.
+        """Begins without any copy. The two functions tell whether a command may still place a copy.
 
-        `is_pending` tells whether this node has accepted Paxos proposals in a slot whose outcome it does not know yet (R12).
-        `is_proposed` tells whether this node, as the leaseholder, may still store a change of a row key.
+        `is_pending` gets a slot. It tells whether this node has accepted a Paxos proposal there and does not know the outcome
+        yet (R12). `is_proposed` gets a row key. It tells whether this node has itself proposed a change of that key, and may
+        still store the change.
         """
         super().__init__(shared)
         self._is_pending = is_pending
@@ -75,10 +78,11 @@ class StagedCopies(NodeProtocol):
         self.answer(message, lambda refused: self._peers.post(link, encode(StagedReply(message.id, refused))))
 
     def answer(self, message: NextChunk | FindStaged, reply: Reply) -> None:
-        """Stages the next chunk of a copy, or looks for a staged copy, and calls `reply` with 0 or a code of refusal.
+        """Adds the chunk in `message` to its copy. For a `FindStaged` message, checks whether this node has the copy instead.
+        Calls `reply` with 0 after a success, and otherwise with a code of refusal.
 
-        There is no reply if the message has a newer epoch than this node, or the same chunk is still being added. The sender
-        repeats a message that gets no answer.
+        There is no reply if the sender has a newer topology than this node, or if the same chunk is still being added. The
+        sender repeats a message that gets no reply.
         """
         if message.epoch > self._topology.epoch:
             return
@@ -110,10 +114,10 @@ class StagedCopies(NodeProtocol):
             self._store.compute(partial(_with_chunk, copy.growing, message), partial(self._grown, copy, message, reply))
 
     def _start_of(self, bucket: Bucket, message: NextChunk) -> Growing | None:
-        """Returns the collection to which a copy's first chunk is added: an empty one, or an earlier body if the copy sends
-        only the rows that have changed since.
+        """Returns the collection to which a copy's first chunk is added. That is usually an empty collection.
 
-        Returns None if this node lacks that body, or it is incomplete.
+        An `AmendStaged` message has only the differences from an earlier copy, so the result is then the body of that earlier
+        copy. Returns None if this node lacks that body, or has only a part of it.
         """
         if isinstance(message, StageChunk):
             return Growing.empty(message.role)
@@ -165,10 +169,10 @@ class StagedCopies(NodeProtocol):
         return list(filter(None, own))
 
     def next_body(self, row_key: bytes, record: bytes) -> IndexedCollection | None:
-        """Returns a complete staged copy for this key whose versions `record` has not seen, or None.
+        """Returns a complete staged copy for this key that has versions which `record` has not seen, or None.
 
-        If a peer's state differs much from `record`, the peer has probably just placed that copy. So the copy is the best
-        start for catching up with the peer.
+        The caller uses the copy as the starting point for catching up with a peer. If the peer's record differs much from
+        `record`, the peer has probably just placed that copy.
         """
         state = state_of(record)
         return next(
@@ -176,15 +180,15 @@ class StagedCopies(NodeProtocol):
         )
 
     def resolve(self, row_key: bytes, stub: bytes) -> IndexedCollection | None:
-        """Returns the whole state of the placed copy for which a stub stands, made from this node's staged body. Returns None
-        if this node lacks that body.
+        """Returns the record that results from placing the copy that `stub` identifies. The record is built from this node's
+        staged body. Returns None if this node lacks that body.
         """
         states = (placed(body, *collection_sync.placement_in(stub)) for body in self._bodies(row_key))
         return next((each for each in states if each[CHECKSUM] == stub[CHECKSUM]), None)
 
     def has_result(self, row_key: bytes, stub: bytes) -> bool:
-        """Returns whether this node's record of the key already has all of the state for which a stub stands. Only a record
-        in memory counts; it may be ordinary or linearizable.
+        """Returns whether this node's record of the key already includes the placed copy that `stub` identifies. A record
+        that is not in memory counts as empty. The check works for both ordinary and linearizable keys.
         """
         return collection_sync.has_all(state_of(self._store.find(slot_of_row(row_key), row_key) or b""), stub)
 

@@ -51,7 +51,9 @@ class TaskNotes:
     """
 
     def __init__(self, compute: Callable[..., None]) -> None:
-        """Begins without notes. `compute` runs a function in a worker, and calls back with its error."""
+        """Begins without notes. `compute` runs a function in a worker thread, and then calls a callback with the function's
+        exception, or with None.
+        """
         self._compute = compute
         self._by_task: dict[bytes, TaskNote] = {}
         self._save: Callable[[bytes], None] = lambda _: None
@@ -59,9 +61,10 @@ class TaskNotes:
         self._is_saving = False
 
     def start(self, saved: bytes | None, save: Callable[[bytes], None], warn: Callable[..., None]) -> None:
-        """Loads the notes from `saved`, the content of the file, if there is one. A damaged file counts as having no notes.
+        """Loads the notes from `saved`, which is the content of the file, or None if there is no file. A damaged file counts
+        as having no notes, and `warn` is then called with the error as `reason`.
 
-        `save` replaces the file, or raises OSError. `warn` logs the `reason` why the file is damaged.
+        Later changes of the notes go to `save`, which replaces the file's content or raises OSError.
         """
         self._save = save
         try:
@@ -86,7 +89,9 @@ class TaskNotes:
         self._save_soon(then)
 
     def discard(self) -> None:
-        """Drops the notes of a restore that has ended. A file that cannot be emptied does no harm."""
+        """Drops all notes, because the restore is over. Ignores a failure to empty the file, since a cluster is restored only
+        once, and leftover notes are never used.
+        """
         if self._by_task:
             self.clear(lambda _: None)
 

@@ -29,7 +29,9 @@ class Permit:
 
 
 class TransferQueue(NodeProtocol):
-    """Lets only a few transfers of large collections run at a time, and queues the others."""
+    """Lets only a few transfers run at a time, and queues the others. A *transfer* builds a new record of one large
+    collection in the background, usually from another owner's copy.
+    """
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
@@ -38,8 +40,11 @@ class TransferQueue(NodeProtocol):
 
     @contextmanager
     def permit(self, job: Job, row_key: bytes, *, is_stored: bool) -> Iterator[Permit]:
-        """Waits until the job may run a transfer of this key, and yields its permit for the duration of the block. At the
-        end, waiting transfers of the same key get the permit's `result`.
+        """Waits until the job may run a transfer of this key, and yields a `Permit` for the duration of the `with` block.
+        `is_stored` says that the result will become this node's record, rather than only answer a read.
+
+        The job puts the record that it has built into the permit's `result`. After the block, the waiting transfers of the
+        same key get that record as their `earlier_result`.
         """
         permit = Permit(job, row_key, is_stored, self._now.now_ms)
         self._waiting.append(permit)
@@ -60,7 +65,7 @@ class TransferQueue(NodeProtocol):
         return self._config.memtable_bytes // len(self.running)
 
     def has_since(self, row_key: bytes, since_ms: float) -> bool:
-        """Returns whether a transfer of this key is running or waiting that was asked for at `since_ms` or earlier."""
+        """Returns whether a transfer of this key has been running or waiting since the time `since_ms`, or longer."""
         return any(each.row_key == row_key and each.asked_ms <= since_ms for each in (*self.running, *self._waiting))
 
     def _grant(self) -> None:

@@ -45,12 +45,13 @@ class Transferred(NamedTuple):
 
 
 class Transfer(NodeProtocol):
-    """Makes the new state of one large collection in bounded memory, on the fiber of a job. The caller stores the result. Its
-    methods raise a Failure or PageUnreadable if a disk fails.
+    """Builds the new *state*, the content of the record, of one large collection in bounded memory, on the fiber of a job.
+    The caller stores the result. The collection is kept in B-trees, whose changed pages go to the disk when they take too
+    much memory. The methods raise a Failure or PageUnreadable if a disk fails.
     """
 
     def __init__(self, shared: SharedState, job: Job, slot: int, row_key: bytes, bytes_max: Callable[[], int]) -> None:
-        """Sets up the transfer of one key. `bytes_max` returns how much memory it may use at present."""
+        """Sets up the transfer of one key. The function `bytes_max` returns how much memory the transfer may use at present."""
         super().__init__(shared)
         self._job = job
         self._slot = slot
@@ -59,11 +60,12 @@ class Transfer(NodeProtocol):
         self.has_staged = False
 
     def join_mirror(self, ask: Callable[[bytes], bytes], state: bytes, given: bytes | None) -> Transferred:
-        """Makes a copy of the peer's collection, the mirror, by fetching the ranges in which it differs from `state`. Returns
-        the mirror, and its merge with `given`.
+        """Builds a *mirror*, a local copy of a peer's collection, and merges it with the state `given`. Returns the mirror
+        and the merged state. If `given` is None, this node's latest record takes its place.
 
-        If `given` is None, it merges with the record that the store has at the end. `ask` returns the peer's answer to a
-        question. No mirror is made if the peer is behind, or sends its record whole (see `Transferred`).
+        The mirror starts from `state`, and only the ranges of members that differ at the peer are fetched. `ask` sends the
+        peer a question, and returns the answer. No mirror is built if the peer has nothing new, or if it sends its whole
+        record (see `Transferred`).
         """
         for _ in range(MIRRORS_MAX):
             ranges = Reconciliation(state)
@@ -80,13 +82,14 @@ class Transfer(NodeProtocol):
         return self._join(state, local, given)
 
     def join_whole(self, record: bytes) -> Transferred:
-        """Joins a peer's whole record with this node's present record, and returns the peer's state with the result."""
+        """Merges a peer's whole `record` with this node's present record. Returns both the peer's state and the merged state."""
         state = self._compute(partial(indexed_if_large, record))
         return self._join(state, self._local(None), None)
 
     def purge(self, wall_ms: int) -> Transferred:
-        """Makes and returns a new state of this node's record, without the members that have expired or were deleted by
-        `wall_ms`, and without those of replaced types.
+        """Builds a new state of this node's record without the members that have expired or were deleted by the time
+        `wall_ms`. The new state also lacks a collection that a value of another type has replaced. Returns that state as
+        `Transferred.joined`.
         """
         state = local = self._local(None)
         if type(local) is IndexedCollection:
@@ -107,11 +110,11 @@ class Transfer(NodeProtocol):
         raise RecordDamaged("it changes faster than it can be joined")
 
     def _after(self, chunks: Iterator[CollectionChunk], state: bytes, local: bytes) -> bytes:
-        """Applies all chunks of a long change to `state`, each in a worker, and returns the result. A chunk is a function
-        from one state to the next.
+        """Applies all `chunks` to `state`, each in a worker thread, and returns the result. A chunk is a function that makes
+        one part of a long change, and returns the next state.
 
-        Changed pages are written to the disk whenever they take too much memory, unless the state so far is this node's
-        unchanged record `local`.
+        After each chunk, the changed pages are written to the disk if they take too much memory. That is skipped while the
+        state is still `local`, this node's unchanged record.
         """
         while (following := self._compute(partial(_next_chunk, chunks, state))) is not None:
             state = following if following is local else self._within(following, self._bytes_max())
@@ -130,8 +133,8 @@ class Transfer(NodeProtocol):
         return with_collection(record, with_trees(state, self._trees_within(state.trees, bytes_max)))
 
     def _trees_within(self, trees: Sequence[Tree], bytes_max: int) -> list[Tree]:
-        """Returns trees with the same contents that take little memory. If their pages take more than `bytes_max`, they are
-        first written to the disk. Raises RecordDamaged if that fails.
+        """Returns the trees as they are if their pages take at most `bytes_max` of memory. Otherwise writes the pages to the
+        disk, and returns equal trees that refer to the written pages. Raises RecordDamaged if the write fails.
         """
         if sum(tree.memory_bytes - tree.root.memory_bytes for tree in trees) <= bytes_max:
             return list(trees)

@@ -69,11 +69,12 @@ class Means(Struct):
 
 
 class Attempt(Struct, LeasedKey, eq=False):
-    """Runs the first steps (updates, MULTIs or scripts) of a queue once, under the lease that was granted for them. It is
-    also the sink of the read and the write of the key that names the lease.
+    """One try to run the first *steps* (updates, MULTIs or scripts) in the queue of a key, under the lease that the key's
+    owners have granted for them. The attempt also receives the outcomes of its own read and write of that key.
 
-    Each owner's grant of the lease carries the checksum of its record, so equal checksums can replace a read. Steps that need
-    the full Paxos protocol are handed to a *proposer* (consensus/proposer.py).
+    Each owner's *grant* of the lease carries the checksum of that owner's record, so equal checksums can replace a read. A
+    *route* is one way to run the steps, such as with or without a read or Paxos (routes.py). Steps that need the full Paxos
+    protocol are handed to a *proposer* (consensus/proposer.py).
     """
 
     _means: Means
@@ -94,7 +95,11 @@ class Attempt(Struct, LeasedKey, eq=False):
     _failure: Failure | None = None  # the failure of one of the writes
 
     def begin(self) -> None:
-        """Begins the attempt: waits for the write barrier of the last running step, if it has one, and then chooses a route."""
+        """Begins the attempt, and chooses a route for the steps.
+
+        If the newest step has a write barrier, the attempt first waits for that barrier. A *write barrier* is a request by
+        which the other owners confirm that this node has all their earlier plain SETs.
+        """
         # hot path
         running = self._queue.running
         barrier = running[-1].barrier if running else None
@@ -112,8 +117,8 @@ class Attempt(Struct, LeasedKey, eq=False):
         self._take_route()
 
     def _take_route(self) -> None:
-        """Chooses how the steps run (routes.py), from what they need and from the checksums in the grants, and starts that
-        route.
+        """Chooses a route, and starts the steps on it. The choice depends on what the steps need, and on the checksums in the
+        grants.
         """
         # hot path
         means = self._means
@@ -151,8 +156,9 @@ class Attempt(Struct, LeasedKey, eq=False):
             means.keys.ask_owners(self)
 
     def _finding(self, own: bytes | None) -> Finding:
-        """Returns what the checksums in the grants show about the key, when they do not count as a read. `own` is what this
-        node would report in a grant.
+        """Returns what the grants show about the key, for example that the owners' records differ. The caller has already
+        found that the grants cannot replace a read. `own` is the checksum that this node would report in a grant, or None if
+        its record is not in memory.
         """
         lease = self._lease
         told = {own, *lease.told}
@@ -171,8 +177,11 @@ class Attempt(Struct, LeasedKey, eq=False):
         self._means.proposers.start(self._queue, is_read, self._end)
 
     def _linearize(self) -> None:
-        """Raises the key's steps to the linearizable level, and ends the attempt so that they get a new lease. If the first
-        step is a script, a proposer runs it instead, and finds out by itself whether it needs that level.
+        """Raises the consistency level of the key's steps to linearizable, and ends the attempt so that the steps get a new
+        lease at that level.
+
+        A script keeps its level. If the first step is a script, the attempt hands the steps to a proposer instead of ending.
+        The proposer finds out whether the script needs the linearizable level.
         """
         queue = self._queue
         for each in (*queue.running, *queue.waiting):
@@ -185,8 +194,8 @@ class Attempt(Struct, LeasedKey, eq=False):
             self._propose(is_read=False)
 
     def _ask_all(self) -> None:
-        """Reads the key at all owners, because those that were read may have evicted the key or its last change (S7). If a
-        step may use other keys, a proposer takes over instead.
+        """Reads the key at all owners, because the owners that have answered so far may have evicted the key or its last
+        change (S7). If a step may use other keys too, the steps go to a proposer instead.
         """
         keys = self._means.keys
         self.is_remnant = keys.has_lost_last_write(self._lease)
@@ -198,9 +207,11 @@ class Attempt(Struct, LeasedKey, eq=False):
     # -- the route of updates that merge
 
     def _merge(self, found: bytes, local: bytes | None = None) -> None:
-        """Runs the steps on this node's record, merged with the record `found` at other owners, and writes the result.
+        """Merges this node's record with `found`, the record that a read has returned from other owners. Then runs the steps
+        on the merged record, and writes the result.
 
-        `local` is this node's record, if the caller has just checked that it is in memory and not linearizable.
+        `local` is this node's record, if the caller has just checked that the record is in memory and not linearizable. With
+        None, the method looks the record up.
         """
         # hot path
         means = self._means
@@ -235,8 +246,11 @@ class Attempt(Struct, LeasedKey, eq=False):
             self._run_and_write(local, working_copy, batch, False)
 
     def _ordinary_record(self, found: bytes) -> bytes | None:
-        """Returns this node's record of the key, if it is in memory and the key is not linearizable. Otherwise it starts to
-        load the record, or raises the level of the steps, and returns None.
+        """Returns this node's record of the key, or None if the steps cannot run on it now. `found` is the record that other
+        owners have sent.
+
+        If this node's record is not in memory, the method starts to load it, and `_merge` is called again afterwards. If
+        either record is linearizable, the method raises the steps to the linearizable level.
         """
         shared = self._means.shared
         if (local := shared.store.find(self.slot, self.row_key)) is None:
@@ -275,11 +289,12 @@ class Attempt(Struct, LeasedKey, eq=False):
             self._confirm(record, after)
 
     def _confirm(self, record: bytes, after: bytes) -> None:
-        """Writes the record back to W owners if fewer of them may have the `record` that the steps have read, since the
-        replies depend on it (R2). Otherwise it ends the attempt, unless a write is under way.
+        """Makes sure that W owners have the `record` that the steps have read, since the replies depend on it (R2). If fewer
+        owners may have it, the method writes it back. Otherwise the method ends the attempt, unless a write is under way.
 
-        A record that the steps have changed into `after` needs this only if they name members of a collection, because the
-        write of such a change does not carry the whole record.
+        `after` is the record after the steps. If the steps have changed the record, their own write usually makes the
+        write-back needless. The exception is steps on single members of a collection, because their write has only the
+        changed members.
         """
         keys = self._means.keys
         if record and keys.is_on_too_few(self) and ((names := self.names()) is not None or after is record):
@@ -289,15 +304,17 @@ class Attempt(Struct, LeasedKey, eq=False):
             self._end(DONE)
 
     def _recover(self, fault: PageUnreadable) -> None:
-        """Asks for the repair of a damaged page, after which the steps begin again (S4). None of them has had an effect."""
+        """Asks for the repair of a damaged disk page of the key's collection. After the repair, the steps begin again (S4).
+        That is safe because no step has had an effect yet.
+        """
         self._queue.forget_outcomes()
         self._means.shared.loader.recover(fault, partial(self._end, AGAIN), partial(self.failed, 0))
 
     # -- the end
 
     def _end(self, ending: Ending) -> None:
-        """Reports how the attempt has ended. After a write without Paxos, it first checks that the lease has lasted until the
-        write was stored (leases/fence.py).
+        """Passes the result of the attempt, `ending`, to the callback `Means.then`. If the steps have written without Paxos,
+        the method first makes sure that the lease has lasted until the write was stored (leases/fence.py).
         """
         # hot path
         lease = self._lease

@@ -36,7 +36,9 @@ STIRRED = 0  # as the ticket of a Wake: the key has no members, but a command wo
 
 
 def digest_of(line: Line) -> int:
-    """Returns a hash of a line of waiters, or 0 for an empty line. The digest of several lines is the XOR of their digests."""
+    """Returns a hash of a *line*, which describes one node's blocked commands that wait for the same thing in one key. A line
+    without commands has the hash 0. Callers combine the hashes of several lines by XOR.
+    """
     return line.length and xxh3_64_intdigest(
         b"%b %d %d %b" % (line.role.encode(), line.ticket, line.length, line.row_key)
     )
@@ -54,12 +56,12 @@ class _Heard(NamedTuple):
 
 
 class AwaitedKeys(NodeProtocol):
-    """Tracks which nodes have blocked commands on the keys that this node owns, and wakes them. `wake_own` is called to wake
-    this node's own commands.
+    """Tracks which nodes have blocked commands on the keys that this node owns, and wakes those commands. `wake_own` is
+    called to wake this node's own commands.
 
     A *line* is the queue of one node's commands, such as BLPOP, that wait for the same thing in one key. Its *ticket* is the
-    stamp at which its first command arrived. A wake-up with the special ticket STIRRED says that the key has nothing for the
-    line, but that a command might still get an answer, such as WRONGTYPE.
+    timestamp at which its first command arrived. A wake-up with the special ticket STIRRED says that the key has nothing for
+    the line, but that a command might still get an answer, such as WRONGTYPE.
     """
 
     def __init__(self, shared: SharedState, wake_own: Callable[[list[Line]], None]) -> None:
@@ -86,8 +88,8 @@ class AwaitedKeys(NodeProtocol):
                 self._peers.post_over_any_link(link.peer, Wake([], message.digest, message.question, moved))
 
     def moved(self) -> list[bytes]:
-        """Returns the row keys of the streams whose last id may have changed since their blocked readers began to wait. For a
-        new XREAD on such a stream, `$` may mean another id than for those readers.
+        """Returns the row keys of the streams whose last id may have changed since their blocked readers began to wait. On
+        such a stream, a new XREAD with `$` cannot simply wait for the same id as those readers.
         """
         return [*self.changed, *(row_key for row_key, at_ms in self._moves_ms.items() if at_ms <= self._now.wall_ms)]
 
@@ -116,8 +118,8 @@ class AwaitedKeys(NodeProtocol):
                 self._unsettled.pop(line.row_key, None)
 
     def is_spoken_for(self, slot: int, row_key: bytes, role: str) -> bool:
-        """Returns whether this node's record of the key has members of the type `role`, but no more than commands already
-        wait for.
+        """Returns whether the commands that already wait for this key will take all its members. That is so if this node's
+        record has members of the data type `role`, and at least as many commands wait for that type.
         """
         earlier = sum(line.length for _, line in self._lines_for(row_key) if line.role == role)
         return bool(earlier) and 0 < self._count(state_of(self._store.find(slot, row_key) or b""), role) <= earlier
@@ -132,7 +134,9 @@ class AwaitedKeys(NodeProtocol):
         return versions.fields_in(KINDS[role], state, wall_ms).count if is_there else 0
 
     def wake(self) -> None:
-        """Wakes the blocked commands, on this node and on others, that the keys changed in this turn may serve."""
+        """Wakes the blocked commands, on this node and on others, whose keys have just changed and may now have something for
+        them.
+        """
         by_node: defaultdict[NodeId, list[Line]] = defaultdict(list)
         changed = list(self.changed)
         self.changed.clear()
@@ -174,8 +178,11 @@ class AwaitedKeys(NodeProtocol):
     def _for_entries(
         self, row_key: bytes, record: bytes, lines: list[tuple[NodeId, Line]]
     ) -> list[tuple[NodeId, Line]]:
-        """Returns the lines to wake for a stream: those of all plain readers that it has entries for, and the earliest one of
-        each consumer group. If the stream is gone, as after an expiry, the other lines are returned with the ticket STIRRED.
+        """Returns those of the `lines` that have to be woken for the stream in `record`, each with its node.
+
+        These are all lines of XREAD for which the stream has new entries. Of each consumer group with new entries, only the
+        line with the earliest ticket is woken. If the stream is gone, as after an expiry, the lines are returned with the
+        ticket STIRRED.
         """
         state = state_of(record)
         wall_ms = self._now.wall_ms
@@ -194,9 +201,11 @@ class AwaitedKeys(NodeProtocol):
     def _for_members(
         self, row_key: bytes, record: bytes, lines: list[tuple[NodeId, Line]]
     ) -> list[tuple[NodeId, Line]]:
-        """Returns the lines to wake for a collection: the earliest line for which it has members, and with the ticket STIRRED
-        the lines that wait for another type. If the key is absent it returns none, unless the record has the format of
-        release 0.4.0, which stirs all lines.
+        """Returns those of the `lines` that have to be woken for the collection in `record`, each with its node.
+
+        Of the lines that wait for the collection's type, only the one with the earliest ticket is woken. The lines that wait
+        for another type are returned with the ticket STIRRED. If the key is absent, no line is woken. But if its record has
+        the format of release 0.4.0, all lines then get STIRRED.
         """
         if not lines:
             return []

@@ -36,11 +36,11 @@ BUNDLED_BYTES_MAX = 4096  # A larger command is not bundled.
 
 
 class Bundling(NodeProtocol):
-    """Collects the commands on contended keys into bundles, and sends each to the key's first owner. `run_here` runs a step
-    at this node in the usual way.
+    """Collects the commands on contended keys into bundles, and sends each bundle to the first owner of its key. If all
+    owners do so, the key's lease no longer moves between them.
 
-    A *bundle* is the commands of one turn on one key, which run as a single step. If all owners send theirs to the same
-    owner, the key's lease no longer moves between them.
+    A *step* is one update, MULTI or script that runs under the lease of its key. A *bundle* is the steps on one key from one
+    iteration of the event loop, which run as a single step. `run_here` runs a step at this node in the usual way.
     """
 
     def __init__(self, shared: SharedState, forwarding: Forwarding, keys: LeasedKeys, run_here: Run) -> None:
@@ -52,9 +52,12 @@ class Bundling(NodeProtocol):
         self._unsent: dict[bytes, _Sent] = {}  # by row key
 
     def note_queued(self, queue: KeyQueue, other_queues: int) -> None:
-        """Marks a queue's key as contended if enough steps that need Paxos have waited together for another node's lease. The
-        threshold rises by one for each of this node's `other_queues`. A node with many queues is merely busy, and would gain
-        little from bundles, because the Paxos messages of its keys already share frames.
+        """Marks a key as contended if enough steps in its `queue` have waited together while another node held the lease. At
+        least one of the steps has to need Paxos.
+
+        `other_queues` is the number of other keys with waiting steps at this node. Each of them raises the threshold by one.
+        A node with many such keys would gain little from bundles, because it already sends the Paxos messages of different
+        keys together.
         """
         if len(queue.waiting) < CONTENDED_STEPS_MIN + other_queues or not queue.may_decide or queue.bucket.grouped:
             return
@@ -74,8 +77,9 @@ class Bundling(NodeProtocol):
         return first != self._peers.me and first not in self._topology.slow
 
     def takes(self, name: bytes, row_key: bytes, waiting: Waiting, bucket: Bucket) -> bool:
-        """Adds a step on a contended key to this turn's bundle, and returns True. Returns False if the step cannot be
-        bundled, as when it is long, large, forwarded or at another level.
+        """Adds a step on a contended key to the key's next bundle, and returns True. Returns False if the step cannot be
+        bundled. For example, the step may be slow or large, may come from another node, or may have an unsuitable consistency
+        level.
         """
         # hot path
         step = waiting.step
@@ -107,7 +111,9 @@ class Bundling(NodeProtocol):
             self.take_back(sent, 0)
 
     def take_back(self, sent: _Sent, first: int) -> None:
-        """Runs the steps of a bundle from the position `first` on at this node, one by one, and stops bundling their key."""
+        """Stops bundling the key of the bundle `sent`. Runs the bundle's steps from the index `first` on at this node, one by
+        one.
+        """
         self._forget(sent.name)
         for each in sent.steps[first:]:
             self._run_here(each.key, each.step, each.asked, each.sink, each.index, sent.bucket)
@@ -115,7 +121,9 @@ class Bundling(NodeProtocol):
 
 @dataclass(eq=False, slots=True)
 class _Sent(Sink):
-    """The sink of a bundle."""
+    """A bundle of commands on one key, which an owner of the key runs together. Receives the outcome of the bundle, and
+    passes each command its reply.
+    """
 
     _bundling: Bundling
     name: bytes
@@ -124,8 +132,8 @@ class _Sent(Sink):
     steps: list[Waiting]
 
     def is_abandoned(self, index: int) -> bool:
-        """Returns whether the client of any bundled command has given it up. The owner then refuses the whole bundle, and the
-        other commands run at this node.
+        """Returns whether any command in the bundle may have been given up by its client. If so, the owner refuses the whole
+        bundle, and this node then handles the commands one by one.
         """
         return any(each.sink.is_abandoned(each.index) for each in self.steps)
 

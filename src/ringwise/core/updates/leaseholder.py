@@ -51,9 +51,12 @@ PASS_LOCKS = frozenset({DECIDE, HAS_PLACED, MARK, READ_LATEST})
 
 
 class Leaseholder(NodeProtocol):
-    """Keeps this node's queues of steps (updates, MULTIs or scripts), one for each key or group in use, and runs the steps
-    under leases. An *attempt* runs the first steps of a queue once. A step that has to leave its queue, perhaps for another
-    node, goes back to `run`.
+    """Keeps this node's queues of *steps* (updates, MULTIs or scripts), and runs the steps under leases that the owners
+    grant. There is one queue for each key in use, or for each *group*, the keys that share a hash tag.
+
+    An *attempt* runs the first steps of a queue once. A step that has to leave its queue, perhaps for another node, goes back
+    to the callback `run`. In a *grouped bucket*, all keys form one group. The lease of such a group is *kept* between
+    attempts until another node wants it.
     """
 
     def __init__(
@@ -96,8 +99,8 @@ class Leaseholder(NodeProtocol):
             self._leases.acquire(lease, first.level)
 
     def join(self, queue: KeyQueue, waiting: Waiting, is_wide: bool) -> None:
-        """Adds a step to the existing queue of its key or group. If the queue has kept its lease and is idle, an attempt
-        follows.
+        """Adds a step to the existing queue of its key or group. If the queue is idle and has a kept lease, an attempt begins
+        soon.
         """
         if type(step := waiting.step) is StepWithReceipt and step.step.name == BUNDLE:
             self._bundling.note_contended(queue.row_key)
@@ -113,7 +116,9 @@ class Leaseholder(NodeProtocol):
         return name in self.by_name and not self.by_name[name].lease.owners
 
     def has_step_from(self, until_ms: float) -> bool:
-        """Returns whether any step that arrived by the time `until_ms` is still unanswered, or any operation waits for a lock."""
+        """Returns whether any step that arrived by the time `until_ms` is still unanswered. Also returns True while any
+        operation waits for a transaction's lock.
+        """
         firsts = (each for queue in self.by_name.values() for each in (queue.running or queue.waiting)[:1])
         return self._locked.has_waiting or any(each.arrived_ms <= until_ms for each in firsts)
 
@@ -125,8 +130,8 @@ class Leaseholder(NodeProtocol):
     # -- getting the lease
 
     def _begin(self, queue: KeyQueue) -> None:
-        """Asks for the next lease of a queue that holds none. If no step waits, or this node no longer owns the key, it
-        removes the queue instead, and routes any remaining steps anew.
+        """Asks for the next lease for a queue that holds none. If no step waits, the queue is removed instead. The queue is
+        also removed if this node no longer owns the key, and its steps then go back to `run`.
         """
         queue.keep(0)
         is_owner = self._me in self._topology.serving[queue.slot] and queue.row_key[:BUCKET_BYTES] in self._live
@@ -138,8 +143,10 @@ class Leaseholder(NodeProtocol):
             self._run(each.key, each.step, each.asked, each.sink, each.index, queue.bucket)
 
     def _ask_owners(self, queue: KeyQueue) -> None:
-        """Asks a majority for the lease that the queue's first step needs. A step that only reads a group first tries a
-        read-only check without a lease. While a script lists the bucket's keys, the request may be put off.
+        """Asks a majority of the owners for the lease that the queue's first step needs.
+
+        If that step only reads a group, it is first tried without a lease. While a script runs KEYS or SCAN on the bucket,
+        the request may be put off, so that the script can finish.
         """
         # hot path
         first = queue.waiting[0]
@@ -152,8 +159,9 @@ class Leaseholder(NodeProtocol):
             self._leases.acquire(queue.lease, first.level, False, self._prepare_for(queue, first))
 
     def _prepare_for(self, queue: KeyQueue, first: Waiting) -> Prepare | None:
-        """Returns the Paxos prepare to send with the request for the lease, if the first step needs agreement on a single
-        key. Otherwise it returns None.
+        """Returns the Paxos prepare message to send along with the request for the lease, which saves a round trip. Returns
+        None unless the step `first` needs Paxos, and uses only a single key. Also returns None in a grouped bucket, or if the
+        store waits for a sync of each write.
         """
         # hot path
         step = first.step
@@ -166,10 +174,10 @@ class Leaseholder(NodeProtocol):
         return Prepare(first.key, bucket.row_key(first.key), settled, first.level.synced, receipt)
 
     def _is_kept_back(self, queue: KeyQueue) -> bool:
-        """Returns whether the queue's steps should wait for a script that lists the keys of their bucket (R17).
+        """Returns whether the queue's steps should wait until a script has finished its KEYS or SCAN on their bucket (R17).
 
-        They do not once half a request timeout has passed, nor if that script may need one of them, such as a decision, in
-        order to end.
+        The steps wait for at most half a request timeout. They do not wait at all if the script may need one of them in order
+        to finish, such as the step that records its commit.
         """
         now_ms = self._now.now_ms
         has_time = now_ms - queue.waiting[0].arrived_ms < self._config.request_timeout_ms / 2
@@ -177,8 +185,8 @@ class Leaseholder(NodeProtocol):
         return has_time and not is_needed and self._keys.acceptor.phantoms.keeps_back(queue.row_key, now_ms)
 
     def _try_without_grants(self, queue: KeyQueue) -> None:
-        """Begins an attempt without a lease at the end of the turn, if all waiting steps only read and no step is open on the
-        group. Otherwise it asks for the lease as usual.
+        """Begins an attempt without a lease, at the end of this iteration of the event loop. For that, all waiting steps must
+        only read, and the group must have no unfinished Paxos round. Otherwise the method asks for the lease as usual.
         """
         keys = self._keys
         lease = queue.lease
@@ -215,7 +223,9 @@ class Leaseholder(NodeProtocol):
         Attempt(self._means, queue, lease, queue.key, queue.slot, queue.row_key, queue.bucket, lease.level).begin()
 
     def _end_attempt(self, queue: KeyQueue, ending: Ending) -> None:
-        """Releases or keeps the lease, answers the steps, and goes on with the next ones."""
+        """Handles the end of an attempt: releases or keeps the lease, answers the attempt's steps, and goes on with the next
+        steps in the queue. If `ending` says that the steps have to run again, they get a new lease instead of an answer.
+        """
         # hot path
         lease = queue.lease
         failure = ending.failure
@@ -246,8 +256,10 @@ class Leaseholder(NodeProtocol):
             del self.by_name[queue.row_key]
 
     def _fail(self, queue: KeyQueue, steps: list[Waiting], ending: Ending, failure: Failure) -> None:
-        """Handles the steps of an attempt that has failed. An unknown outcome starts an inquiry. If this owner is too far
-        behind, its own steps are forwarded to another owner. Otherwise the steps get the failure.
+        """Handles the steps of an attempt that has failed. Usually each step gets the failure as its answer.
+
+        If the outcome of the write is unknown, an `Inquiry` first tries to find out whether the write has taken effect. If
+        this node's record is too far behind, the steps of this node's own clients are forwarded to another owner.
         """
         if queue.lease.level.synced and type(failure) in (QuorumNotReached, ReadNotAnswered):
             assert isinstance(failure, QuorumNotReached)
@@ -280,8 +292,9 @@ class Leaseholder(NodeProtocol):
             self._kept_deadlines.note_new()
 
     def _use_kept_lease(self, queue: KeyQueue) -> None:
-        """Begins the next attempt under a kept lease at the end of the turn, so that all steps of the turn share it. If the
-        lease cannot serve them any more, it is released and asked for anew.
+        """Begins the next attempt under a kept lease. The attempt begins at the end of this iteration of the event loop, so
+        that it includes all steps that arrive until then. If the lease cannot serve those steps any more, it is released and
+        requested anew.
         """
         lease = queue.lease
 
@@ -297,8 +310,8 @@ class Leaseholder(NodeProtocol):
         self._keys.acceptor.after_log(go_on)
 
     def give_up_lease(self, name: bytes) -> None:
-        """Stops keeping the lease of a grouped bucket. It is released at once if it is idle, and otherwise after the present
-        attempt.
+        """Stops keeping the lease of a grouped bucket. The lease is released at once if no attempt runs, and otherwise after
+        the present attempt.
         """
         if (queue := self.by_name.get(name)) is not None:
             queue.lease.keep(False)

@@ -21,7 +21,9 @@ KEY_IS_BUSY = "other updates have held the key for a request timeout, nothing wa
 
 
 class QueueTimers(NodeProtocol):
-    """Renews the leases of this node's queues, and enforces the deadlines of their steps."""
+    """Renews the leases of this node's queues, and enforces the deadlines of the steps in them. A *step* is an update, a
+    MULTI or a script. Each *queue* has the steps that wait for the lease of one key, or of one group of keys.
+    """
 
     def __init__(self, shared: SharedState, queues: dict[bytes, KeyQueue], keys: LeasedKeys) -> None:
         super().__init__(shared)
@@ -54,8 +56,10 @@ class QueueTimers(NodeProtocol):
         return min(due_ms, now_ms + self._progress_ms, self._timers.first(usual_deadline_ms), *deadlines_ms)
 
     def _wait_for_progress(self, queue: KeyQueue, waited_ms: float) -> None:
-        """Extends the deadlines of a queue's waiting steps if they wait behind another leaseholder, and again while steps of
-        other nodes keep changing the key, for up to QUEUED_TIMEOUTS request timeouts.
+        """Extends the deadlines of a queue's steps, which have waited for up to `waited_ms`.
+
+        The steps get one extension if another node holds the lease. They get further extensions while the key keeps changing,
+        since the lease is then being passed on. Those extensions end after QUEUED_TIMEOUTS request timeouts.
         """
         now_ms = self._now.now_ms
         timeout_ms = self._config.request_timeout_ms
@@ -80,8 +84,8 @@ class QueueTimers(NodeProtocol):
     def _refuse_abandoned(self, queue: KeyQueue) -> None:
         """Refuses the waiting steps that their clients may have given up (R22).
 
-        A slow node extends its own deadlines, and would otherwise keep a forwarded step for longer than its sender waits. The
-        refusal reaches the sender in time, so that it can send the step again.
+        A slow node extends its own deadlines. Without this check, it would keep a step that another node has forwarded for
+        longer than that node waits. With the check, that node gets the refusal in time, and can send the step again.
         """
         abandoned = [each for each in queue.waiting if each.is_abandoned()]
         queue.drop(abandoned)

@@ -39,12 +39,16 @@ class _EmptyStep(WideStep):
 
 
 class _NoClient(NullSink):
+    """Receives the outcome of an operation that this node has started by itself, and for which no client waits."""
+
     def replied(self, index: int, reply: bytes) -> None:
-        """Ignores the reply of an empty step."""
+        """Ignores the reply, because no client waits for it."""
 
 
 class Updates(NodeProtocol):
-    """Runs steps on an owner of their key, or forwards them to one."""
+    """Runs steps if this node owns their key, and otherwise forwards them to an owner. A *step* is an update, a MULTI or a
+    script, which runs under the lease of its key. Keys with the same hash tag form a *group*, and share one lease.
+    """
 
     def __init__(
         self, shared: SharedState, forming: Forming, forwarding: Forwarding, keys: LeasedKeys, resolve: Resolve
@@ -69,10 +73,12 @@ class Updates(NodeProtocol):
         bucket: Bucket | None = None,
         arrived_ms: float = 0.0,
     ) -> None:
-        """Queues a step for its key, or forwards it if this node is no owner. Without a bucket, the default one is used. The
-        sink later gets `updated`, `replied` for a step of commands, or `failed`.
+        """Queues a step for its key, or forwards the step if this node is no owner. Without a bucket, the default one is
+        used.
 
-        `arrived_ms` is the time of the first arrival of a step that has waited for a lock or for the disk.
+        The outcome is one later call of a method of `sink`, with `index` as an argument. The method is `updated` for a
+        changed value, `replied` for a step that runs commands, or `failed`. `arrived_ms` is given for a step that comes again
+        after it has waited for a lock or for the disk. It is the time at which that step first arrived.
         """
         # hot path
         bucket = bucket or self._buckets.home
@@ -126,8 +132,9 @@ class Updates(NodeProtocol):
                 self.leaseholder.join(queue, waiting, is_wide)
 
     def _waits_for_lock(self, waiting: Waiting, group: bytes, bucket: Bucket) -> bool:
-        """Returns False if a step can run now. Returns True if a transaction has locked its group, so that the step runs when
-        the lock ends (R20), or if it was refused because too many wait.
+        """Holds a step back if a transaction has locked its group, and returns True. The step then runs when the lock ends
+        (R20). If too many steps wait already, the method refuses the step, and also returns True. Returns False if the caller
+        can run the step now.
         """
         step = waiting.step
         slot = bucket.slot_of(waiting.key)
@@ -146,5 +153,7 @@ class Updates(NodeProtocol):
         return self._locked.delays_step(slot, group, step.only_reads, again)
 
     def finish(self, key: bytes, level: Level, bucket: Bucket) -> None:
-        """Runs an empty step, which first finishes the changes that are pending in the group of the key."""
+        """Applies the changes that owners have accepted in Paxos for the key's group, but have not stored yet. The method
+        does so by running an empty step, since each step on a group first finishes such changes.
+        """
         self.run(key, _EmptyStep(READ_LATEST, (), key, is_several=True), level, _NoClient(), 0, bucket)

@@ -50,8 +50,9 @@ class Waiter(Protocol):
     def bucket(self) -> Bucket: ...
 
     def roles(self) -> Sequence[str]:
-        """Returns what the command waits for in each of its keys: the content type of a collection, or the wanted entries of
-        a stream (core/data/types/or_stream.py).
+        """Returns one string for each of the command's keys, which says what the command waits for there. For a collection,
+        the string is the content type, such as that of a list. For a stream, it describes the wanted entries
+        (core/data/types/or_stream.py).
         """
 
     def wake(self) -> None:
@@ -91,11 +92,12 @@ class _Question(Struct):
 
 
 class Waiters(NodeProtocol):
-    """Keeps the blocked commands of this node in a line for each key, and tells the owners of the keys about these lines.
+    """Keeps the *waiters*, the blocked commands of this node, in lines, and tells the owners of the keys about these lines.
+    An owner sends a *wake-up* for a line when the key may have something for it.
 
-    A *line* is the queue of the commands that wait for the same thing in one key. Its *ticket* is the stamp at which its
-    first command arrived. A line is *quiet* if it has waited for a while without a wake-up, so a new command can join it
-    without first trying to run.
+    A *line* is the queue of the commands that wait for the same thing in one key. A command's *ticket* is the timestamp of
+    its arrival. A line is *quiet* if it has waited for a while without a wake-up, so a new command can join it without first
+    trying to run.
     """
 
     def __init__(self, shared: SharedState) -> None:
@@ -122,8 +124,10 @@ class Waiters(NodeProtocol):
         self._enter(waiter, lines, ticket)
 
     def add_if_quiet(self, waiter: Waiter) -> bool:
-        """Adds a new blocked command without a first try, and returns True, if the lines of all its keys are quiet: the
-        owners would have reported any change of those keys. Otherwise it adds nothing, and returns False.
+        """Adds a new command as a waiter if the lines of all its keys are quiet, and returns whether it has done so.
+
+        The command then need not try to run first. It would find nothing, because the owners would have sent a wake-up after
+        any change of those keys.
         """
         lines = []
         for wanted in _wanted_by(waiter):
@@ -135,11 +139,12 @@ class Waiters(NodeProtocol):
         return True
 
     def add_at_ends(self, waiter: Waiter, then: Callable[[list[str] | None], None]) -> bool:
-        """Adds a new XREAD that waits for entries after `$`, the last ids of its streams, without first running it. Returns
-        False, and adds nothing, unless each of its keys has a quiet line and the cluster has a single data centre.
+        """Adds a new XREAD with the id `$` as a waiter, without first running it, and returns True. Returns False, and adds
+        nothing, unless each of its keys has a quiet line and the cluster has a single data centre.
 
-        It asks the owners whether the streams still end at the ids for which those lines wait. In a later turn, `then` gets
-        what the reader waits for in each key, or None if the command has to run after all.
+        Those lines wait for entries after certain ids. The method asks the owners whether these ids are still the last ones
+        of the streams. If so, `then` later gets the list that `Waiter.roles` has to return for the command. Otherwise `then`
+        gets None, and the command has to run after all.
         """
         heads = waiter.bucket.heads
         readers = self._quiet_readers
@@ -198,14 +203,15 @@ class Waiters(NodeProtocol):
                 self._vacant[line] = now_ms
 
     def _is_watched(self, line: _Line) -> bool:
-        """Returns whether a majority of the key's owners, and at least two, have confirmed that they know the line. One owner
-        is not enough, because the owner that coordinates a plain SET does not look for waiters.
+        """Returns whether enough owners of the line's key have confirmed that they know the line. That takes a majority, and
+        at least two owners. One owner is not enough, because it might coordinate a plain SET of the key, and would then send
+        no wake-up.
         """
         return len(self._agreed.intersection(line.owners)) > max(1, len(line.owners) // 2)
 
     def is_late(self, waiter: Waiter) -> bool:
-        """Returns whether a new command has to queue behind earlier waiters: this node owns one of its keys, and all members
-        of that key are needed for commands that wait already.
+        """Returns whether a new command has to queue behind earlier waiters instead of running at once. That is so if this
+        node owns one of the command's keys, and the earlier waiters will take all members of that key.
         """
         return bool(self._owned.heard) and any(self._owned.is_spoken_for(*each) for each in _wanted_by(waiter))
 
@@ -220,8 +226,11 @@ class Waiters(NodeProtocol):
         self._wake(message.lines)
 
     def _wake(self, woken: list[Line]) -> None:
-        """Wakes the commands that an owner has named for these lines. Every owner sends the same wake-up, so one whose ticket
-        was served already is ignored.
+        """Handles an owner's wake-ups, one for each line in `woken`.
+
+        A wake-up usually names the ticket of one command, which is woken only if it is still the first of its line. So the
+        duplicates from other owners have no effect. A line of XREADs is woken as a whole. The special ticket STIRRED wakes
+        the commands that have not tried to run yet.
         """
         for slot, row_key, role, ticket, _ in woken:
             if (line := self._lines.get((slot, row_key, role))) is None:
@@ -267,8 +276,8 @@ class Waiters(NodeProtocol):
         self._timer.at(self._review_ms)
 
     def _compare(self) -> None:
-        """Sends each owner the digest of this node's lines. An owner that has not confirmed the previous digest first gets
-        all its lines again.
+        """Sends each owner a hash of this node's lines on that owner's keys, so that the owner can confirm that it knows them
+        all. An owner that has not confirmed the previous hash first gets all those lines again.
         """
         self._digests = {owner: digest for owner, digest in self._digests.items() if digest}
         doubtful = self._asked.keys() & self._digests
@@ -286,8 +295,8 @@ class Waiters(NodeProtocol):
     # -- turns
 
     def seal(self) -> None:
-        """Tells the owners which lines have changed in this turn, and wakes the waiters of the keys that have changed at this
-        node.
+        """Tells the owners which lines have changed since the last call. Also sends wake-ups for the keys that this node owns
+        and that have changed since then. Runs at the end of an iteration of the event loop.
         """
         if self.untold:
             self._tell()
@@ -311,7 +320,7 @@ class Waiters(NodeProtocol):
 
     def _line_up_anew(self) -> None:
         """Rebuilds all lines after a change of topology, because keys may have other owners or other row keys. The waiters
-        keep their tickets, and those of a dropped bucket are woken.
+        keep their tickets. The waiters on keys of a dropped bucket are woken.
         """
         places = self._places
         self._places = {}

@@ -65,7 +65,9 @@ _decode_manifest = msgspec.msgpack.Decoder(Manifest).decode
 
 
 def prefixes_of(document: Document, *, caches: bool = True) -> set[bytes]:
-    """Returns the bytes with which the row keys of each bucket begin. Without `caches`, it leaves out the `memory` buckets."""
+    """Returns the prefix of each bucket in the topology `document`. All row keys of a bucket begin with its prefix. If
+    `caches` is False, the buckets with the engine `memory` are left out.
+    """
     buckets = [rules for rules in document.all_buckets() if caches or rules.engine != MEMORY]
     return {BucketIncarnation(rules.number, rules.incarnation).prefix for rules in buckets}
 
@@ -89,7 +91,7 @@ def snapshot_name(name: str, node: NodeId) -> str:
 
 def check_backups(directory: Path) -> list[Path]:
     """Returns the backups in a directory, the oldest first. Raises BackupUnusable if the directory has anything else, and
-    OSError.
+    OSError if it cannot be read.
     """
     backups = sorted(entry for entry in directory.iterdir() if entry.name != "lost+found")
     if any(entry.is_symlink() or not BACKUP_NAME.fullmatch(entry.name) for entry in backups):
@@ -135,10 +137,8 @@ def write_manifest(snapshot: Path, manifest: Manifest) -> None:
 
 
 def make_durable(snapshot: Path, previous: Path | None) -> tuple[int, int]:
-    """Syncs all files of a snapshot. Returns its size in bytes, and the size of the files that it does not share with
-    `previous`.
-
-    Raises OSError.
+    """Syncs all files of a snapshot to the disk. Returns two sizes in bytes: that of all these files, and that of the files
+    that are not hard links shared with the snapshot `previous`. Raises OSError.
     """
     for path in (*snapshot.rglob("*"), snapshot):
         sync_path(path)
@@ -148,7 +148,9 @@ def make_durable(snapshot: Path, previous: Path | None) -> tuple[int, int]:
 
 
 def finish_snapshot(snapshot: Path) -> None:
-    """Removes the suffix `.unfinished` from a snapshot, durably, so that it counts. It must have its manifest. Raises OSError."""
+    """Marks a snapshot as finished, so that a restore may use it. To do so, the function removes the suffix `.unfinished`
+    from the directory's name, and syncs that change. The snapshot's manifest must have been written. Raises OSError.
+    """
     snapshot.rename(snapshot.with_suffix(""))
     sync_path(snapshot.parent)
     sync_path(snapshot.parent.parent)
@@ -163,7 +165,8 @@ def discard_snapshot(snapshot: Path) -> None:
 
 
 def _remove_unfinished(backup: Path, trash: Path) -> None:
-    """Removes the unfinished snapshots of an earlier backup, also those of other nodes, which may be gone for good.
+    """Removes the unfinished snapshots of an earlier backup. That includes the snapshots of other nodes, because those nodes
+    may be gone for good.
 
     Each snapshot is first renamed to `trash`, so that two nodes of one machine never remove the same one.
     """
@@ -191,10 +194,14 @@ def _sizes(directory: Path) -> dict[int, int]:
 
 
 class Snapshot:
-    """Stands for the directory that one node has saved for a backup."""
+    """Stands for the directory that one node has saved for a backup. The directory has the files of the node's storage
+    engines, and a *manifest*. The manifest has the number of the saved rows, and their hashes.
+    """
 
     def __init__(self, path: Path) -> None:
-        """Reads the manifest. Raises StorageError and TopologyTooNew."""
+        """Reads the manifest of the snapshot at `path`. Raises StorageError if the manifest is damaged or has an unknown
+        format, and TopologyTooNew if a later release has written its topology.
+        """
         self.path = path
         try:
             data = (path / MANIFEST).read_bytes()
@@ -214,9 +221,10 @@ class Snapshot:
         return open_to_read(self.path)
 
     def rows(self) -> Iterator[StoredRow]:
-        """Yields all rows in ascending order, and compares them with the manifest.
+        """Yields all rows in the order of their storage keys. Raises StorageError at a damaged row.
 
-        Raises StorageError at a damaged row. If rows are missing, it raises only after the last one.
+        After the last row, the method compares the number and the hashes of the rows with the manifest. So it raises
+        StorageError for missing rows only then.
         """
         with closing(self.open()) as engine:
             verification = Verification(engine, live=prefixes_of(self.document))
@@ -234,28 +242,32 @@ class Snapshot:
         self.manifest = msgspec.structs.replace(saved, contents=verification.contents)
 
     def verify(self, progress: Callable[[int], None]) -> None:
-        """Reads and checks all rows, and calls `progress` with each slot. Raises StorageError.
+        """Reads and checks all rows, and calls `progress` with each slot that it reaches. Raises StorageError if the snapshot
+        is damaged.
 
-        Afterwards, the manifest in memory has a table of contents, even if the release that wrote it made none.
+        Afterwards, `sections` can be used even if an old release has written the manifest without the hashes that `sections`
+        returns.
         """
         for slot, _ in groupby(self.rows(), itemgetter(1)):
             progress(slot)
 
     def sections(self, slots: range) -> dict[bytes, int]:
-        """Returns the hash of each section in these slots, in ascending order. A section is the rows of one bucket in one
-        slot.
+        """Returns the hash of each section in these slots. A *section* is the rows of one bucket in one slot. The keys of the
+        result are the prefixes of the sections' storage keys, in ascending order.
         """
         assert self.manifest.contents is not None
         return sections_in(self.manifest.contents, slots)
 
 
 def snapshots_in(path: Path, *, partial: bool = False) -> list[Path]:
-    """Returns the finished snapshots of one backup. `path` is that backup, or a directory with several. Raises BackupUnusable
-    if there is no finished snapshot.
+    """Returns the finished snapshots of one backup, which has a snapshot for each node. `path` is that backup, or a directory
+    with several backups. Raises BackupUnusable if there is no finished snapshot.
 
-    Of several backups, it prefers the newest one that was not interrupted; with `partial`, the newest one with a finished
-    snapshot. A backup in which a member's snapshot is merely absent is still chosen, because that snapshot may not be copied
-    yet, and an older backup has older data. A backup that is dated in the future counts as older than all others.
+    Of several backups, the function prefers the newest one that was not interrupted. With `partial`, it takes the newest one
+    with any finished snapshot. A backup that is dated in the future counts as older than all others.
+
+    A backup does not count as interrupted just because a member's snapshot is absent. The operator may not have copied that
+    snapshot here yet, and choosing an older backup would silently restore older data.
     """
     backups = [each for each in backups_in(path) or [path] if _finished_in(each)]
     if not backups:
@@ -290,7 +302,8 @@ def _unfinished_in(backup: Path) -> list[Path]:
 def is_interrupted(backup: Path) -> bool:
     """Returns whether a backup has an unfinished snapshot without a finished one of the same node.
 
-    A directory that was copied during the backup and again after it has a snapshot under both names.
+    A node can have both if the operator has copied the backup's directory twice to the same place, during the backup and
+    after it.
     """
     return any(not each.with_suffix("").exists() for each in _unfinished_in(backup))
 
@@ -299,8 +312,8 @@ class Backup:
     """Has the snapshots of one backup, by their nodes, and the names of the members whose snapshots are `missing`."""
 
     def __init__(self, snapshots: list[Snapshot]) -> None:
-        """Takes the newest topology of the snapshots as that of the backup. Raises BackupUnusable if they do not belong
-        together.
+        """Combines the snapshots into a backup, whose topology is the newest one that any of them has saved. Raises
+        BackupUnusable if the snapshots are not all of the same backup and cluster.
         """
         self.snapshots = {each.manifest.node: each for each in snapshots}
         self.name = snapshots[0].manifest.backup

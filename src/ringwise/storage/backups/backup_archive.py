@@ -20,8 +20,8 @@ from ringwise.storage.errors import BackupUnusable
 
 
 def add_file(stream: BinaryIO, snapshot: str, file: SnapshotFile, pieces: Iterable[bytes]) -> None:
-    """Writes one file into an archive, below the path `snapshot`. Raises OSError, and BackupUnusable if the pieces are
-    damaged.
+    """Writes one file of a node's snapshot into the tar archive `stream`, below the path `snapshot`. `pieces` yields the
+    file's content. Raises BackupUnusable if that content is damaged, and OSError if the write fails.
     """
     entry = tarfile.TarInfo(f"{snapshot}/{file.name}")
     entry.size = file.size
@@ -38,7 +38,9 @@ def end_archive(stream: BinaryIO) -> None:
 
 
 def first_snapshot(head: bytes) -> str:
-    """Returns the name of the first snapshot in the archive that begins with these bytes. Raises BackupUnusable."""
+    """Returns the name of the first node's snapshot in a backup's tar archive, or "" if the archive is empty. `head` has the
+    first bytes of the archive. Raises BackupUnusable if they are not those of a tar archive.
+    """
     try:
         with tarfile.open(fileobj=io.BytesIO(head), mode="r|") as archive:
             entry = archive.next()
@@ -55,10 +57,10 @@ def unpack(stream: BinaryIO, directory: Path) -> None:
 def unpack_small_files(
     stream: BinaryIO, directory: Path, read: Callable[[int, int], Iterable[bytes]]
 ) -> dict[Path, RemoteFile]:
-    """Unpacks an uncompressed archive into the directory, except for the large files with the rows, which it seeks past.
+    """Unpacks a backup's uncompressed tar archive into the directory, but skips the large data files of the storage engines.
 
-    Returns a `RemoteFile` for each skipped file, by the path that the file would have. `read` yields the bytes of the archive
-    between two offsets. Raises BackupUnusable and OSError.
+    Returns a `RemoteFile` for each skipped file, by the path that the file would have. A `RemoteFile` gets its content later
+    from `read`, which yields the bytes of the archive between two offsets. Raises BackupUnusable and OSError.
     """
     skipped = _unpack(stream, directory, "r:", is_large)
     return {
@@ -81,7 +83,10 @@ def is_uncompressed(path: Path) -> bool:
 def _unpack(
     stream: BinaryIO, directory: Path, mode: Literal["r|*", "r:"], skips: Callable[[str], bool]
 ) -> dict[Path, tarfile.TarInfo]:
-    """Unpacks an archive, and returns the entries that it has skipped, by their paths. It takes only files of snapshots."""
+    """Unpacks a backup's tar archive into the directory, except for the files for whose names `skips` returns True. Returns
+    the skipped entries, by the paths that they would have. Raises BackupUnusable if the archive is damaged, or has a file
+    that belongs to no node's snapshot.
+    """
     skipped = {}
     try:
         with tarfile.open(fileobj=stream, mode=mode) as archive:

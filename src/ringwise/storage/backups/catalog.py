@@ -51,16 +51,17 @@ class SavedBackup(NamedTuple):
         return self.place.rpartition("/")[2]
 
     def is_of(self, document: Document) -> bool:
-        """Returns whether a present or former member of this cluster has made the backup.
-
-        The name of a snapshot ends with the id of its node.
+        """Returns whether a present or former member of the cluster with the topology `document` has made the backup. The
+        method recognises the members by their node ids, with which the names of the backup's snapshots end.
         """
         nodes = {node.hex() for node in document.former_ids.union(member.id for member in document.members)}
         return any(each.removesuffix(UNFINISHED).rpartition("-")[2] in nodes for each in self.snapshots)
 
 
 def is_date(wall_ms: int) -> bool:
-    """Returns whether a stored time can be shown in every time zone."""
+    """Returns whether `wall_ms`, in milliseconds since 1970, is positive and small enough to be shown as a date in every time
+    zone.
+    """
     return 0 < wall_ms < _DATES_END_MS
 
 
@@ -94,10 +95,10 @@ def _described(path: Path) -> SavedBackup:
 
 
 def _ended_ms(snapshot: Snapshot) -> int:
-    """Returns the wall-clock time at which a snapshot was finished.
+    """Returns the wall-clock time at which a snapshot was finished, as the snapshot's manifest has it.
 
-    The manifest of an earlier release lacks that time. The result is then the modification time of the manifest's file, or
-    the start of the backup if that is later.
+    Releases up to 0.7.0 do not record that time. The result is then the modification time of the manifest's file, or the
+    start of the backup if that is later.
     """
     if is_date(snapshot.manifest.ended_ms):
         return snapshot.manifest.ended_ms

@@ -16,17 +16,23 @@ def name_at(moment: datetime) -> str:
 
 
 def is_future_name(name: str) -> bool:
-    """Returns whether the backup has not begun yet, by the clock of this machine."""
+    """Returns whether a backup's name, which is the time at which the backup began, lies in the future by this machine's
+    clock. A lead of up to SKEW_MS_MAX is tolerated.
+    """
     return name > name_at(datetime.now(UTC) + timedelta(milliseconds=SKEW_MS_MAX))
 
 
 def recency(name: str) -> tuple[bool, str]:
-    """Returns a key that sorts the newest backup last. Those from the future come before all others."""
+    """Returns a sort key for the name of a backup, which puts the newest backup last. Backups that are dated in the future
+    sort before all others, because a wrong clock has named them.
+    """
     return not is_future_name(name), name
 
 
 def future_warnings(names: Iterable[str]) -> list[str]:
-    """Returns a list with one warning about those of these backups that are dated in the future, or an empty list if none is."""
+    """Returns a list with one warning if any of the backups with these names is dated in the future. Otherwise returns an
+    empty list.
+    """
     names = sorted(filter(is_future_name, names))
     if not names:
         return []

@@ -28,12 +28,17 @@ _TABLE = ".sst"
 
 
 def is_large(name: str) -> bool:
-    """Returns whether a file of a snapshot has rows. All other files are small, and are always on this machine."""
+    """Returns whether the file with this name in a snapshot is a data file of a storage engine: an SSTable, or a file of the
+    B-tree engine. A restore may fetch such files only when it needs them. All other files of a snapshot are small, and are
+    fetched at the start.
+    """
     return name.endswith(_TABLE) or name.startswith(f"{BTREE_DIRECTORY}/")
 
 
 class EngineFiles:
-    """Has the files of the engines of one snapshot. It can be sent to another process."""
+    """Knows the files of the storage engines, RocksDB and a B-tree, in one node's snapshot of a backup. An instance can be
+    sent to another process.
+    """
 
     def __init__(self, snapshot: Path, remote_sizes: Mapping[Path, int]) -> None:
         """Reads RocksDB's manifest, and raises BackupUnusable if an SSTable is missing or has a wrong size.
@@ -75,7 +80,9 @@ class EngineFiles:
 
     @contextmanager
     def opened(self, paths: Collection[Path]) -> Iterator[Engine]:
-        """Opens an engine that has only these files, which `needed_for` has returned. Raises StorageError and OSError."""
+        """Opens a read-only engine on only these files of the snapshot, and yields it for the duration of the `with` block.
+        `paths` is a result of `needed_for`. Raises StorageError and OSError.
+        """
         with TemporaryDirectory(prefix="ringwise-") as name:
             directory = Path(name)
             for path in paths:
@@ -89,7 +96,7 @@ class EngineFiles:
                 yield engine
 
     def _manifest_with(self, paths: Collection[Path]) -> bytes:
-        """Returns a manifest that lists only those SSTables that are among the paths."""
+        """Returns the content of RocksDB's manifest, changed so that it lists only the SSTables that are among `paths`."""
         manifest = self._manifest.read_bytes()
         names = {path.name for path in paths}
         levels = {_number_of(table): table.level for table in self._tables if table.path not in names}
@@ -112,7 +119,9 @@ def _number_of(table: Table) -> int:
 
 
 def _open(directory: Path) -> Engine:
-    """Opens both engines, or only RocksDB if the directory has no B-tree."""
+    """Opens the storage engines in a snapshot's directory for reading. These are RocksDB and, if the directory has its files,
+    the B-tree engine.
+    """
     if (directory / BTREE_DIRECTORY).exists():
         return open_to_read(directory)
     engine = LsmEngine(directory / LSM_DIRECTORY, BLOCK_CACHE_BYTES, read_only=True)

@@ -33,10 +33,8 @@ _LENGTH_BYTES = 4
 
 
 def joined(copies: Iterable[bytes]) -> bytes:
-    """Merges copies of one key's record as replicas do, without the rules of linearizable keys. Returns b"" if there are
-    none.
-
-    Raises PageUnreadable and OSError.
+    """Merges copies of one key's record as replicas do, and returns the result, or b"" if there are no copies. The special
+    rules for linearizable keys are not applied. Raises PageUnreadable and OSError.
     """
     present = list(filter(None, copies))
     if IndexedCollection not in map(type, present):
@@ -45,12 +43,16 @@ def joined(copies: Iterable[bytes]) -> bytes:
 
 
 def _changes_in(record: bytes) -> int:
-    """Returns how many changes a large collection has seen, or 0 for any other record."""
+    """Returns how many writes the version vector of a large collection covers, including those that came out of order.
+    Returns 0 for any other record.
+    """
     return sum(record.vector.values()) + len(record.cloud) if isinstance(record, IndexedCollection) else 0
 
 
 def _join(state: bytes, other: bytes) -> bytes:
-    """Merges two copies of a key in steps, and moves changed pages to a temporary file when they take too much memory."""
+    """Merges two copies of a key's record, and returns the result. A large collection is merged one part at a time. The
+    changed pages of its B-trees move to a temporary file when they take too much memory.
+    """
     if is_behind(state, other):
         return other
     for part in chunks_of_join(state, other):
@@ -63,7 +65,9 @@ def _join(state: bytes, other: bytes) -> bytes:
 
 
 class _Scratch(Snapshot):
-    """Gives the stored pages of one copy of a collection, and further pages that it keeps in a temporary file."""
+    """Loads the B-tree pages of a large collection during a merge. Unchanged pages come from one copy of the collection in
+    the backup, and changed pages from a temporary file.
+    """
 
     def __init__(self, copy: Snapshot) -> None:
         super().__init__()
@@ -78,7 +82,9 @@ class _Scratch(Snapshot):
         return decode_page(self._file.read(int.from_bytes(self._file.read(_LENGTH_BYTES))))
 
     def store_below(self, page: Page) -> Page:
-        """Writes the pages in memory below this page to the file. Returns an equal page whose children are references."""
+        """Writes all descendants of `page` that are in memory to the temporary file. Returns an equal page that refers to its
+        children instead of holding them.
+        """
         if not isinstance(page, Branch):
             return page
         return Branch(page.keys, list(map(self._store, page.children)), page.counts, page.height)

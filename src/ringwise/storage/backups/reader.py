@@ -99,9 +99,10 @@ class Unsettled(NamedTuple):
 
 
 def records_in(backup: Backup, buckets: Container[bytes] | None = None) -> Iterator[tuple[int, bytes, bytes]]:
-    """Yields (slot, row key, record) of each key in the buckets with these prefixes, or by default in all live buckets.
+    """Yields (slot, row key, merged record) for each key in a backup. `buckets` has the row key prefixes of the wanted
+    buckets. By default, all buckets that existed at the time of the backup are wanted.
 
-    A large collection can be read until the iteration ends.
+    The record of a large collection reads its members from the backup's files, so it is usable only until the iteration ends.
     """
     with closing(BackupReader(backup)) as reader:
         yield from reader.records(reader.unsettled(), EVERY_SLOT, buckets)
@@ -130,11 +131,12 @@ def sources_of(
 
 
 def unsettled_in(backup: Backup, hints: Iterable[Hint], record_of: Callable[[Unsettled, bytes], bytes]) -> Unsettled:
-    """Returns the writes among the snapshots' hints that still have to be merged into their keys: ordinary writes to keys
-    that have become linearizable, and the changes that owners have accepted in Paxos.
+    """Returns the writes in a backup that have not reached the records of their keys yet. The nodes keep such writes among
+    their `hints`.
 
-    `record_of` returns the merged record of a row key, or b"". It is called only to find out whether a transaction has
-    committed.
+    There are two kinds: ordinary writes to keys that have become linearizable, and changes that owners have accepted in
+    Paxos. The changes of a transaction count only if it has committed. To find that out, the function calls `record_of`,
+    which returns the backup's merged record of a row key, or b"".
     """
     topology = Topology()
     topology.install(backup.document)
@@ -157,9 +159,10 @@ def unsettled_in(backup: Backup, hints: Iterable[Hint], record_of: Callable[[Uns
 
 
 def _commits(changes: list[bytes], live: Collection[bytes], record_of: Callable[[bytes], bytes]) -> set[bytes]:
-    """Finds the committed transactions among those whose prepared changes (intents) are in `changes` (R17).
+    """Finds the committed transactions among those whose prepared changes are in `changes` (R17). Each transaction has a key
+    that stores whether it commits. The result has the row keys of those keys for the committed transactions.
 
-    Returns the row keys under which their decisions to commit are kept. `record_of` returns the backup's record of a row key.
+    `live` has the row key prefixes of the backup's buckets. `record_of` returns the backup's record of a row key.
     """
     commits = set()
     for intent in dict.fromkeys(filter(None, map(intent_in, changes))):
@@ -175,17 +178,21 @@ def _commits(changes: list[bytes], live: Collection[bytes], record_of: Callable[
 
 
 class BackupReader:
-    """Reads the snapshots of a backup, and merges their copies into one record for each key. It keeps their engines open.
+    """Reads the snapshots of a backup, one for each node, and merges their copies into one record for each key. It keeps the
+    snapshots' storage engines open. The methods raise StorageError, PageUnreadable and OSError.
 
-    A *run* is a short list of (storage key, record) pairs in ascending order. A *section* is the rows of one bucket in one
-    slot. The methods raise StorageError, PageUnreadable and OSError.
+    A *storage key* is a slot followed by a row key. A *run* is a short list of (storage key, record) pairs, sorted by key. A
+    *section* is the rows of one bucket in one slot. The *unsettled* writes are those that nodes keep among their hints
+    because they have not reached the records of their keys yet. `Unsettled` has two lists of them: ordinary writes to
+    linearizable keys, and changes accepted in Paxos.
     """
 
     def __init__(self, backup: Backup, open_engine: OpenEngine | None = None) -> None:
-        """Sets up the reader. A snapshot of 0.5.0 or earlier has no table of contents, so it is read whole to make one,
-        unless that was done before.
+        """Sets up the reader. The reader needs the hash of each section, which a snapshot of release 0.5.0 or earlier lacks.
+        Such a snapshot is read whole now to compute the hashes, unless that was done before.
 
-        `open_engine` is called when a snapshot is first needed. By default, the snapshot is opened with all its files.
+        `open_engine` gets a node's id, and opens that node's snapshot when it is first needed. By default, a snapshot is
+        opened with all its files.
         """
         self._backup = backup
         self._snapshots = backup.snapshots
@@ -207,7 +214,9 @@ class BackupReader:
         self._opened.close()
 
     def take_damage(self) -> dict[NodeId, str]:
-        """Returns, by node, the damage that reads have found in its snapshot since the last call."""
+        """Returns a description of the damage that reads have found since the last call, for each node whose snapshot is
+        damaged.
+        """
         damage = self._damage
         self._damage = {}
         for node, engine in self._engines.items():
@@ -217,12 +226,12 @@ class BackupReader:
         return damage
 
     def unsettled(self) -> Unsettled:
-        """Reads the hints of all snapshots, and returns the writes among them that still have to be merged into their keys."""
+        """Reads the hints of all snapshots, and returns the unsettled writes among them."""
         hints = (hint for node in self._snapshots for slots in _divided(EVERY_SLOT) for hint in self.hints(node, slots))
         return unsettled_in(self._backup, hints, self.record_of)
 
     def hints(self, node: NodeId, slots: range) -> Iterator[Hint]:
-        """Yields (node, key, record) for each hint that this node's snapshot has in these slots."""
+        """Yields (node, key, record) for each hint that the snapshot of `node` has in these slots."""
         hashes = self._snapshots[node].sections(slots)
         sections = {each: Section(hashed, [node]) for each, hashed in hashes.items() if each.endswith(HINTS.prefix)}
         for key, record in chain.from_iterable(self._checked_runs(node, sections) if sections else ()):
@@ -242,7 +251,9 @@ class BackupReader:
         buckets: Container[bytes] | None = None,
         avoided: Container[NodeId] = (),
     ) -> Iterator[tuple[int, bytes, bytes]]:
-        """Yields (slot, row key, merged record) for each key in these slots. The arguments are those of `runs`."""
+        """Yields (slot, row key, merged record) for each key in these slots. The slots must ascend. The method `runs`
+        describes `buckets` and `avoided`.
+        """
         for key, record in chain.from_iterable(self.runs(unsettled, slots, buckets, avoided)):
             yield *split_storage_key(key), record
 
@@ -253,10 +264,11 @@ class BackupReader:
         buckets: Container[bytes] | None = None,
         avoided: Container[NodeId] = (),
     ) -> Iterator[Run]:
-        """Yields the merged record of each key in these slots, as runs for a `BatchMaker`. The slots must ascend.
+        """Yields runs that together have the merged record of each key in these slots. The records include the `unsettled`
+        writes. The slots must ascend.
 
-        `buckets` has the prefixes of the wanted buckets; by default, all live ones are wanted. An `avoided` snapshot is read
-        only for the sections of which no other snapshot has an equal copy.
+        `buckets` has the row key prefixes of the wanted buckets. By default, all buckets of the backup are wanted. The
+        snapshot of an `avoided` node is read only for the sections of which no other snapshot has an equal copy.
         """
         wanted = self._live if buckets is None else buckets
         for some in _divided(slots):
@@ -268,10 +280,11 @@ class BackupReader:
                 yield self._merged_run(runs, sources)
 
     def _checked_runs(self, node: NodeId, sections: Mapping[bytes, Section]) -> Iterator[Run]:
-        """Yields the stored rows of some sections of a node's snapshot as runs, and checks them against the sections' hashes.
+        """Yields runs with the rows that the snapshot of `node` has in these sections, and checks the rows against the
+        sections' hashes.
 
-        At damage, it notes the fault for `take_damage`, and raises BackupUnusable. Missing rows are noticed only after the
-        last run.
+        If the snapshot is damaged, the method records that for `take_damage`, and raises BackupUnusable. Missing rows are
+        noticed only after the last run.
         """
         snapshot = self._snapshots[node]
         slots = range(int.from_bytes(min(sections)[:2]), int.from_bytes(max(sections)[:2]) + 1)
@@ -332,11 +345,11 @@ class BackupReader:
     def _merged(
         self, slot: int, row_key: bytes, copies: Mapping[NodeId, bytes], late: list[bytes], changes: list[bytes]
     ) -> bytes:
-        """Merges the nodes' copies of a key with the writes that wait for it among the hints (`late` and `changes`, see
-        `Unsettled`).
+        """Merges the nodes' `copies` of a key with the key's unsettled writes, and returns the record. `late` has the
+        ordinary writes among those, and `changes` has the changes accepted in Paxos.
 
-        Returns b"" if the key is to be left out, as is a key of a `memory` bucket whose later value other owners may have
-        evicted (S7).
+        Returns b"" if the key is to be left out. That happens to an ordinary key of a `memory` bucket if a majority of its
+        owners in some data centre lacks the key. Those owners may have evicted a later value (S7).
         """
         topology = self._topology
         accepted = map(is_linearizable, map(conversion.without_promise, copies.values()))
@@ -351,7 +364,9 @@ class BackupReader:
 
 
 def _runs_between(engine: Engine, start: bytes, end: bytes) -> Iterator[Run]:
-    """Yields the stored rows in a range of storage keys, and jumps over the pages of large collections. Raises ReadFailed."""
+    """Yields the (storage key, record) pairs that the engine has from `start` on and below `end`, in short sorted lists.
+    Skips the entries that are B-tree pages of large collections. Raises ReadFailed.
+    """
     limit = RUN_ROWS
     while start < end and (run := engine.scan(start, end, limit)):
         start = max(start, run[-1][0]) + b"\0"
@@ -363,18 +378,19 @@ def _runs_between(engine: Engine, start: bytes, end: bytes) -> Iterator[Run]:
 
 
 def _depends_on_owners(key: bytes, stored: bytes) -> bool:
-    """Returns whether the merge has to know which nodes have a row, even if all their copies are equal.
+    """Returns whether merging the nodes' copies of a row has to take into account which nodes have the row, even if all
+    copies are equal. There are three such cases.
 
-    That holds for a key of a `memory` bucket, which other nodes may have evicted (S7). It holds for a linearizable key of
-    release 0.4.0, whose record has Paxos votes that have to be counted (V10). And it holds for the head of a large
-    collection, whose pages have to be read from one of these nodes.
+    Other nodes may have evicted a key of a `memory` bucket (S7). A linearizable record of release 0.4.0 has Paxos votes,
+    which have to be counted (V10). The record of a large collection only refers to its members, which have to be read from
+    the snapshot of a node that has the record.
     """
     return is_memory_row(key[_PREFIX]) or needs_conversion(stored) or is_head(stored)
 
 
 def _hash_of(run: Run) -> int:
-    """Checks the stored rows, and returns the XOR of their hashes, as a snapshot's table of contents has it
-    (integrity/contents.py). Raises RecordDamaged.
+    """Returns the XOR of the hashes of these (storage key, record) pairs. A snapshot's manifest has hashes of the same kind
+    to compare with (integrity/contents.py). Raises RecordDamaged if a record fails its checksum.
     """
     records = list(map(_record_in, run))
     row_keys = list(map(_record_in, rows_in(list(map(_key_in, run)))))
@@ -386,8 +402,8 @@ def _hash_of(run: Run) -> int:
 
 
 def _side_by_side(sources: Mapping[NodeId, Iterator[Run]]) -> Iterator[dict[NodeId, Run]]:
-    """Reads several sorted streams of rows in step. For one range of keys after another, it yields the rows that each source
-    has in that range, and leaves out the sources that have none.
+    """Reads several sorted streams of rows in parallel, one range of keys after another. For each range, yields a dict from
+    each source to its rows in that range. Sources without rows in the range are left out.
     """
     heads: dict[NodeId, Run] = {source: [] for source in sources}
     while True:
@@ -407,7 +423,7 @@ def _divided(slots: S) -> Iterator[S]:
 
 
 def _ranges_of(slots: Sequence[int]) -> list[range]:
-    """Returns the fewest ranges that have these ascending slots."""
+    """Returns the fewest ranges that cover exactly these slots. The slots must ascend."""
     runs = (list(run) for _, run in groupby(enumerate(slots), lambda each: each[1] - each[0]))
     return [range(run[0][1], run[-1][1] + 1) for run in runs]
 
@@ -421,10 +437,12 @@ def _run_of(rows: list[StoredRow], slots: Sequence[int], buckets: Container[byte
 
 
 def _pending_rows(changes: list[bytes], commits: Container[bytes]) -> list[StoredRow]:
-    """Decodes the changes that owners have accepted in Paxos, and returns their rows, sorted by storage key.
+    """Decodes `changes`, which owners have accepted in Paxos but may not have applied. Returns the changed rows, sorted by
+    storage key.
 
-    The prepared changes of a transaction count only if the row key of its decision is among the `commits` (R17). Changes that
-    would publish a large copy are left out, because no snapshot has the content of that copy (V11).
+    A transaction's changes name the row key that stores whether the transaction commits. They count only if that row key is
+    in `commits` (R17). A change that stores a copy of a large collection is left out, because the copy's members were sent
+    separately, and no snapshot has them (V11).
     """
     due = (each for each in changes if (intent := intent_in(each)) is None or intent.row_key in commits)
     return sorted(
