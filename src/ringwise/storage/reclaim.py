@@ -38,7 +38,10 @@ def slots_of_a_job(table_bytes: int) -> int:
 
 
 class SpaceReclaimer:
-    """Frees the disk space of removed rows. In a *pass*, the engine rewrites all slots, some in each job of a worker."""
+    """Frees the disk space of removed rows by *passes*. In a pass, the storage engine rewrites the files of all slots.
+
+    A pass is divided into jobs for a worker, each of which covers some slots.
+    """
 
     def __init__(
         self,
@@ -85,11 +88,11 @@ class SpaceReclaimer:
         return disk_bytes >= DISK_BYTES_MIN and (size >= SHARE * disk_bytes or rows >= SHARE * all_rows)
 
     def is_urgent(self, removed_rows: int, removed_bytes: int, room_bytes: int, missing_bytes: int) -> bool:
-        """Returns whether a pass should begin now, on a disk that is low on space or after a pass that has failed.
+        """Returns whether a pass should begin now. Call it if the disk is low on space, or if the last pass has failed.
 
-        `removed_rows` and `removed_bytes` are totals since the store opened. `room_bytes` is the free space above the disk's
-        reserve, and 0 if the disk is full. `missing_bytes` is the space that the disk lacks to rewrite the files at their
-        present size; no pass begins until so much has been removed.
+        `removed_rows` and `removed_bytes` are totals since the store opened. `room_bytes` is the free space beyond what the
+        node keeps in reserve, and 0 if the disk is full. `missing_bytes` is the space that the disk lacks to rewrite the
+        files at their present size. No pass begins until at least `missing_bytes` have been removed.
         """
         if self._working or self.is_running or self._clock_ms() < self._low_look_ms:
             return False
@@ -104,9 +107,9 @@ class SpaceReclaimer:
         return size + grown >= max(room_bytes, DISK_BYTES_MIN) or (not room_bytes and has_lost_rows)
 
     def begin(self, removed_rows: int, removed_bytes: int, error: BaseException | None) -> None:
-        """Begins a pass after the flush that has stored these totals of removals.
+        """Begins a pass. Call it after a flush, with the totals of rows and bytes that had been removed before that flush.
 
-        If that flush has failed with `error`, nothing happens. The store reports the failure itself.
+        If the flush has failed with `error`, no pass begins. The store reports the failure itself.
         """
         if error is None:
             self.has_failed = False

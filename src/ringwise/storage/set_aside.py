@@ -37,26 +37,32 @@ def finish_setting_aside(disk: OsDisk) -> None:
 
 
 def last_set_aside(directory: Path) -> Path | None:
-    """Returns the newest folder with data that were set aside, or None if the directory has no such folder."""
+    """Returns the newest folder into which `set_aside` has moved the directory's old data, or None if there is none."""
     return max(directory.glob(f"{PREFIX}*"), default=None)
 
 
 def set_aside_bytes(directory: Path) -> int | None:
-    """Returns the space that all folders with old data take, or None if there is none. It reads the size of each file."""
+    """Returns the total size of the folders into which `set_aside` has moved the directory's old data, or None if there is no
+    such folder. It reads the size of each file.
+    """
     folders = list(directory.glob(f"{PREFIX}*"))
     return sum(map(_size_bytes, folders)) if folders else None
 
 
 def outdated_name(directory: Path) -> str:
-    """Returns the name of the node whose data were set aside last, or "" if there are none or that node was no member."""
+    """Returns the name of the node whose data `set_aside` has last moved into a subfolder of the directory.
+
+    Returns "" if there is no such folder, or if that node was not a member of a cluster.
+    """
     folder = last_set_aside(directory)
     return summary.name if folder is not None and (summary := summary_of(folder)).is_member else ""
 
 
 def lacking_bytes(directories: Sequence[Path]) -> int:
-    """Returns how much free space is missing for each directory to grow to the size of the data that it has set aside last.
+    """Returns how many bytes of free space are missing if each data directory is to grow back to its former size.
 
-    The directories must be on one file system. The function reads the size of each of their files.
+    The former size is that of the old data that `set_aside` has last moved into a subfolder. The directories must be on one
+    file system. The function reads the size of each of their files.
     """
     missing = 0
     for directory in directories:
@@ -75,7 +81,11 @@ def _size_bytes(path: Path) -> int:
 
 
 def _fill(folder: Path) -> Path:
-    """Moves the content of the parent directory into the folder, durably. Returns the folder under its final name."""
+    """Moves the content of the folder's parent directory into the folder, durably. The lock file, lost+found and other
+    folders of old data stay.
+
+    It then removes the suffix ".moving" from the folder's name, and returns the new path.
+    """
     directory = folder.parent
     for entry in sorted(directory.iterdir()):
         if entry.name not in _STAYING and not entry.name.startswith(PREFIX):

@@ -104,13 +104,17 @@ class StoreConfig:
 
 
 class Store(Records, StoreLog):
-    """Stores the records of one node: in the commit log, the memtable, the cache and the engine.
+    """Stores the records of one node: in the commit log, the memtable, the cache and the *engine*, the storage on the disk.
 
     It implements `Store` of core/local/interface.py, which also documents the methods that have no docstring here.
 
-    A *turn* is one iteration of the event loop. The *summaries* are the Merkle tree, the counts and the expiry index.
-    *Ingested* rows come in bulk, and bypass the log and the memtable. A *purge* removes the rows of emptied and dropped
-    buckets, except for the buckets in `held`, whose rows are still being saved so that the emptying can be undone (S13).
+    A *turn* is one iteration of the event loop. A *row key* is a client's key behind the prefix of its bucket. The
+    *summaries* are the Merkle tree, the counts of keys and bytes, and the expiry index. *Ingested* rows come in bulk, and
+    bypass the log and the memtable. A large collection is stored in several rows, its *pages*. A log *position* is an offset
+    in the commit log.
+
+    A bucket is *live* while it is in use. A *purge* removes the rows of emptied and dropped buckets. It spares the buckets in
+    `held`, whose rows are still being saved so that the emptying can be undone (S13).
     """
 
     def __init__(
@@ -128,11 +132,12 @@ class Store(Records, StoreLog):
     ) -> None:
         """Opens the store, and replays the commit log.
 
-        `early` is called for each flush, and returns by which share (0 to 1) that flush begins before its limits. Replicas
-        fill equally fast, and should not all flush at the same moment.
+        `early` is called for each flush, and returns a fraction from 0 to 1. The flush begins when the memtable is that
+        fraction short of its limits. This keeps replicas, which fill equally fast, from flushing at the same moment.
 
-        `readers` replace `worker` for the reads that clients wait for, and `start_sync` replaces it for the syncs that they
-        wait for. While the caller keeps `replayed`, the pages that earlier flushes have freed are not deleted.
+        `readers` runs the reads that clients wait for, and `start_sync` runs the syncs that clients wait for. Both default to
+        `worker`. As long as the caller keeps a reference to `replayed`, the store does not delete the pages that earlier
+        flushes have freed.
         """
         config = config or StoreConfig()
         StoreLog.__init__(self, disk, config.sync_mode, clock_ms, conditions, start_sync)
@@ -269,9 +274,10 @@ class Store(Records, StoreLog):
         self._background_position = 0
 
     def release(self, prefixes: Collection[bytes]) -> None:
-        """Stops holding back the rows of these emptied buckets, and begins a purge if one is due.
+        """Takes these prefixes of emptied buckets out of `held`, so that their rows may be purged. Begins a purge if one is
+        due.
 
-        The purge removes the rows of all emptied and dropped buckets, except those that are still `held`.
+        The purge removes the rows of all emptied and dropped buckets, except those that are still in `held`.
         """
         self.held.difference_update(prefixes)
         if self._is_purge_due:
@@ -292,9 +298,7 @@ class Store(Records, StoreLog):
 
     @property
     def is_purging(self) -> bool:
-        """Returns whether the rows of emptied buckets are being removed, and neither this purge, a flush nor the log has
-        failed.
-        """
+        """Returns whether a purge is under way and can make progress. It cannot after a failure of itself, a flush or the log."""
         return not (self._purge is None or self._purge.is_paused or self.failed or self.flush_fails)
 
     def drop_slots(self, slots: Sequence[int], approve: DropApproval) -> None:
@@ -306,9 +310,9 @@ class Store(Records, StoreLog):
         return self._drops.is_active
 
     def sizes_of(self, prefixes: Collection[bytes]) -> dict[bytes, tuple[int | None, int]]:
-        """Returns an estimate of (keys, bytes) for each of these bucket prefixes.
+        """Returns an estimate of (number of keys, bytes) for each of these bucket prefixes.
 
-        The keys are None if none has been counted, but the counts are still incomplete.
+        The number of keys is None instead of 0 while the summaries of some slots are still incomplete.
         """
         return self._summaries.sizes_of(prefixes)
 
@@ -331,9 +335,9 @@ class Store(Records, StoreLog):
         self._background_position = 0
 
     def has_lost(self, slot: int, row_key: bytes) -> bool:
-        """Returns whether the row's record now counts as damaged, because it needs a damaged page (S4).
+        """Returns whether the row's record now counts as damaged, because one of its pages is damaged (S4).
 
-        Call it after a PageUnreadable. It first handles all failed reads of pages.
+        Call it after a PageUnreadable. The method first evaluates all page reads that have failed since the last evaluation.
         """
         self._collections.judge_faults()
         return storage_key(slot, row_key) in self._lost and row_key not in self.tables[slot]
@@ -345,11 +349,11 @@ class Store(Records, StoreLog):
         return taken
 
     def scrub(self, wall_ms: int) -> list[tuple[int, bytes]]:
-        """Tells the scrub the time of the wall clock. Returns the (slot, row key) pairs that were found damaged since the
-        last call.
+        """Passes the wall-clock time to the *scrub*, the slow background check of all records. Returns the (slot, row key)
+        pairs that were found damaged since the last call.
 
-        Other owners have to repair these rows (S4). If the cache still has such a record, it is also written again. An empty
-        row key stands for a slot that cannot be read.
+        The caller has to have these rows repaired from other replicas (S4). If the cache still has the record of such a row,
+        the store also writes that record again. An empty row key stands for a whole slot that cannot be read.
         """
         scrub = self._scrub
         scrub.set_time(wall_ms)
@@ -369,18 +373,18 @@ class Store(Records, StoreLog):
 
     @property
     def needs_last_flush(self) -> bool:
-        """Returns whether a clean stop should flush first.
+        """Returns whether the node should flush before a clean stop.
 
-        It should if the log would take long to replay, if a flush is under way, or if the log may lack values of `memory`
-        buckets.
+        It should if the log would take long to replay, or if a flush is under way. It also should if in-memory buckets may
+        have unflushed writes, because the log may lack their values.
         """
         is_long = self._logged_records > STOP_RECORDS_MAX or self.position - self._engine.position > STOP_BYTES_MAX
         return is_long or self._flush is not None or bool(self._memory_buckets and self._logged_records)
 
     def append(self, chunks: Sequence[bytes]) -> int:
-        """Appends the chunks of a turn to the commit log, and returns the log's new end position.
+        """Appends `chunks`, the encoded batches of a turn's writes, to the commit log. Returns the log's new end position.
 
-        Raises WritingEnded if the log has failed, and may lack a part of them.
+        Raises WritingEnded if the log has failed. The log may then lack some of the chunks.
         """
         for chunk in chunks:
             count = _record_count(chunk)
@@ -399,15 +403,15 @@ class Store(Records, StoreLog):
     def _next_position(self) -> int:
         """Appends an empty entry to the commit log, and returns the new end position. Raises WritingEnded.
 
-        A flush and its pages are identified by the log position (S6). So two flushes need different positions, even if their
-        rows have bypassed the log.
+        Each flush is identified by the log position at which it begins, and so are its pages (S6). Ingested rows do not
+        advance the log, so without this entry two flushes could have the same position.
         """
         return self._log.append([_NO_ROWS])
 
     def _in_memory(self, slot: int, row_keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
-        """Returns those of a slot's row keys of which memory knows anything, each with its record.
+        """Returns the record of each of these row keys that has an entry in memory, by row key. All rows are of one slot.
 
-        The record is b"" for a row that is known to be absent, and None for a damaged one.
+        The record is b"" for a row that is known to be absent, and None for a damaged row.
         """
         found = self._cache.entries_among(slot, row_keys) | self._ingested.rows_among(slot, row_keys)
         for table in filter(None, (layer[slot] for layer in self.layers())):
@@ -417,9 +421,11 @@ class Store(Records, StoreLog):
         return {row_key: self._peek(slot, row_key) for row_key in sorted(found)}
 
     def _note_ingested(self, row_keys: Iterable[bytes], in_haste: bool) -> None:
-        """Notes that the engine will get rows that bypass the cache, so that a miss in memory no longer proves a key absent.
+        """Notes that the engine will get ingested rows. These bypass the cache, so a key that memory lacks may now exist on
+        the disk.
 
-        `row_keys` has one key for each slot and bucket with such rows. `in_haste` says that no client waits for this node.
+        `row_keys` has one sample key for each slot and bucket with such rows. With `in_haste`, the node does its background
+        work without pauses until the rows are flushed. That is meant for a node that serves no clients.
         """
         self._has_older = self._walks.on_disk = True
         for row_key in row_keys:
@@ -445,9 +451,11 @@ class Store(Records, StoreLog):
     def stage(
         self, slot: int, row_key: bytes, trees: Sequence[Tree], then: Callable[[list[Tree] | BaseException], None]
     ) -> None:
-        """Has the next flush store the pages of a collection that is not the key's record yet (S10).
+        """Makes the next flush store the pages of a collection that is still being built, before it becomes the key's record
+        (S10).
 
-        In a later turn, `then` gets equal trees that refer to the stored pages, or the error.
+        `trees` are the trees of pages that hold the collection. In a later turn, `then` gets equal trees that refer to the
+        stored pages, or gets the error.
         """
         size = min(self._memtable_bytes_max // 2, sum(tree.memory_bytes for tree in trees))
         self._staged_bytes += size
@@ -462,7 +470,7 @@ class Store(Records, StoreLog):
         self._flush_due = True
 
     def flush_taken(self) -> bool:
-        """Returns whether all records from `put_absent` and from ingestions are in the engine. If not, they are flushed soon."""
+        """Returns whether the engine has all ingested rows and all records from `put_absent`. If not, it requests their flush."""
         self._flush_due |= bool(self._taken_slots or self._ingested.new)
         return not (self._taken_slots or self._ingested or (self._flush is not None and self._flush.uncached))
 
@@ -487,16 +495,19 @@ class Store(Records, StoreLog):
         return BTREE_FLUSH_FACTOR if self._has_btree else 1
 
     def when_log_grows(self, by_bytes: int, then: Callable[[], None]) -> None:
-        """Calls `then` once, at the end of the turn in which the log has grown so much. It replaces an earlier request."""
+        """Calls `then` once, at the end of the turn in which the log has grown by `by_bytes`. Cancels any earlier such
+        request.
+        """
         self._watched_position = self.position + by_bytes
         self._on_growth = then
 
     def make_room(self, space: Space, level: int, compaction_bytes: int) -> None:
         """Requests an early flush or compaction, if the disk's free `space` calls for it (S12).
 
-        A flush, which frees the log, is requested if the log or the unflushed writes are large in relation to the free space.
-        A compaction is considered if the disk's `level` is not AMPLE, or after a compaction has failed. `compaction_bytes` is
-        the free space that a compaction needs if nothing was removed.
+        It requests a flush if the log or the unflushed writes are large in relation to the free space, because a flush
+        shortens the log. It considers a compaction if `level`, which rates the free space, is not AMPLE, or if the last
+        compaction has failed. `compaction_bytes` is the free space that a compaction needs to rewrite the files at their
+        present size.
         """
         is_flush_pending = self._flush is not None or self._flush_due or self._checkpoints.waiting
         if self.failed or is_flush_pending:
@@ -513,12 +524,12 @@ class Store(Records, StoreLog):
             self._flush_due = True
 
     def pace_rewrites(self, space: Space, compaction_bytes: int, refuses_growth: bool) -> None:
-        """Sets `is_paced`, which makes the store refuse all writes, if its files have grown too far into the reserve of a
-        full disk.
+        """Sets `is_paced`, which makes the store refuse all writes until a compaction has freed space on a full disk.
 
-        `refuses_growth` says that the cluster already refuses commands that add data. It still takes commands such as EXPIRE,
-        which store a value again, so the files grow until a compaction removes the old copies (S12). The store refuses writes
-        until that compaction has ended, and only if a compaction is running or would fit.
+        `refuses_growth` means that the cluster already refuses commands that add data. Commands such as EXPIRE still run, and
+        store a value again, so the engine's files keep growing until a compaction removes the old copies (S12). `is_paced`
+        becomes true if this growth exceeds a limit, provided that a compaction is running or has room to run. A compaction
+        needs `compaction_bytes` of free space.
         """
         stored_bytes = self._engine.table_bytes + self.flush_bytes
         if not refuses_growth:
@@ -568,19 +579,20 @@ class Store(Records, StoreLog):
 
     @property
     def is_full(self) -> bool:
-        """Returns whether memory is so full that even the writes of other coordinators are refused.
+        """Returns whether memory is so full that the node refuses even the writes that other nodes send to it as a replica.
 
-        Such a refusal leaves the outcome of a write unknown, so this limit is higher than that of `overloaded`.
+        Such a refusal leaves the coordinator unsure of the write's outcome. So this limit is higher than that of
+        `overloaded`, at which the node refuses only new writes.
         """
         return self._memtable_bytes > 2 * self._memtable_bytes_max + UNDER_WAY_BYTES or self._has_piled_pages
 
     # -- time
 
     def end_turn(self) -> bool:
-        """Starts the work that is due at the end of an event-loop turn: the sync of the log, and the queued reads from the
-        disk.
+        """Starts the work that is due at the end of a turn: the sync of the log, and the queued reads from the disk.
 
-        Returns whether `background` should run soon. Otherwise it is enough to call both methods some times a second.
+        Returns whether `background` should run soon. If not, it is enough to call `end_turn` and `background` a few times a
+        second.
         """
         if self._log.position >= self._watched_position:
             self._watched_position = NO_POSITION
@@ -702,11 +714,10 @@ class Store(Records, StoreLog):
         return not self._engine.busy() and (due or not self._is_mostly_overwritten())
 
     def _is_mostly_overwritten(self) -> bool:
-        """Recounts the memtable, and returns whether it has room after all, because the same keys were written again and
-        again.
+        """Recounts the rows of a memtable that seems full, and returns whether it still has room.
 
-        If the unflushed part of the log is long, it returns False whatever the count, so that a flush keeps the replay at the
-        next start short.
+        It may have room because its estimated size counts each write, even of the same key. If the unflushed part of the log
+        is long, the result is always False, so that a flush keeps the replay at the next start short.
         """
         self._count_memtable()
         if self._log.position - self._engine.position > REPLAY_FACTOR * self._memtable_bytes_max:
@@ -726,9 +737,10 @@ class Store(Records, StoreLog):
         self._memtable_records = count
 
     def _settle_until(self, deadline_ms: float, left: int) -> bool:
-        """Updates the summaries for written rows until at most `left` rows wait, or until the deadline.
+        """Updates the summaries with recently written rows, until at most `left` rows still need that or the deadline has
+        passed.
 
-        Returns whether at most `left` rows are still waiting.
+        Returns whether at most `left` such rows remain.
         """
         while self._summaries.unsettled > left or (not left and self._summaries.written_row_keys):
             self._summaries.settle(SETTLE_RUN)
@@ -737,10 +749,10 @@ class Store(Records, StoreLog):
         return self._summaries.unsettled <= left
 
     def _freeze(self) -> Flush:
-        """Freezes the memtable and the summaries, starts an empty memtable, and returns the new flush of the frozen one.
+        """Freezes the memtable and the summaries, and starts an empty memtable. Returns the `Flush` of the frozen memtable.
 
         The flush includes records that were put in this turn, but are not logged yet. That does no harm: they are logged
-        behind the flush's position, so a start only replays them once more.
+        after the position at which the flush begins, so a restart merely replays them once more.
         """
         self._flush_due = False
         if self._drops.needs_flush:
@@ -800,14 +812,18 @@ class Store(Records, StoreLog):
         return self._flush
 
     def _staged_slots(self) -> set[int]:
-        """Returns the slots for which the next flush writes rows from outside the memtable: staged pages and ingested rows."""
+        """Returns the slots for which the next flush writes rows that are not in the memtable.
+
+        These are ingested rows, and the pages of collections that are still being built.
+        """
         return {int.from_bytes(each.key[:2]) for each in self._stagings} | self._ingested.slots
 
     def _shrink(self, revisions_bytes_max: int, slot: int, row_key: bytes) -> None:
-        """Replaces a collection that was just flushed, and any newer state of it, by a form that takes less memory.
+        """Reduces the memory of a collection that was just flushed, and of its newer version in the memtable, if there is
+        one.
 
-        That form refers to the stored pages instead of holding them, and keeps at most `revisions_bytes_max` of its recent
-        deltas. Otherwise the pages and deltas would fill the next memtable at once.
+        Afterwards the collection only refers to its stored pages, and keeps at most `revisions_bytes_max` bytes of the
+        history of its recent changes. Otherwise the pages and that history would fill the next memtable at once.
         """
         if not (self.writes_pages and self._frozen):
             return
@@ -818,7 +834,7 @@ class Store(Records, StoreLog):
                 self._collection_bytes += memory_size_of(record) - memory_size_of(later)
 
     def _forget(self, slot: int, row_key: bytes) -> None:
-        """Removes a record that was lost with a damaged page from the memtable, reports it for repair, and requests a flush."""
+        """Removes a record that has a damaged page from the memtable, reports the row for repair, and requests a flush."""
         self.tables[slot].pop(row_key, None)
         self._walks.forget_indexes()
         self._scrub.damaged.append((slot, row_key))
@@ -852,12 +868,14 @@ class Store(Records, StoreLog):
         self._ingested.flushed()
 
     def _report_overload(self) -> None:
-        """Sets the condition `memtable_full` if the store is overloaded, and has been so for OVERLOADED_MS or its flush
-        fails. Clears the condition when the overload ends.
+        """Sets or clears `memtable_full`, the condition that tells the operator that the node refuses writes for lack of
+        memory.
 
-        It also notes whether the changed pages of large collections take so much memory that the store counts as overloaded.
-        That applies only while a flush is stuck, because a collection that is not stored as pages may take that much memory
-        for ever.
+        It sets the condition once the store has been overloaded for OVERLOADED_MS, or at once if the flush has failed. An
+        overload while the store waits for the compaction of a full disk (`is_paced`) does not count.
+
+        It also marks the store as overloaded if changed collections take too much memory while a flush is stuck. Without a
+        stuck flush, their memory proves nothing: a collection that is not stored as pages may stay that large for ever.
         """
         is_stuck = self._flush is not None and (self._flush.failed or self._clock_ms() > self._frozen_ms + STUCK_MS)
         self._has_piled_pages = is_stuck and self._collection_bytes > 3 * self._memtable_bytes_max + UNDER_WAY_BYTES
@@ -877,9 +895,10 @@ class Store(Records, StoreLog):
             )
 
     def _share_cache(self) -> None:
-        """Divides the cache's memory between the summaries, the engine's filters and indexes, and the records.
+        """Divides the cache's memory between the summaries, the engine's Bloom filters and indexes, and the cached records.
 
-        Filters and indexes come before records: a few bytes of them save a read from the disk, and a record takes hundreds.
+        Filters and indexes have priority over records, because they save a disk read with a few bytes, whereas a cached
+        record needs hundreds.
         """
         spare = int(self._cache_bytes_max * LENT_CACHE_SHARE)
         summaries = min(spare, max(0, self._summaries.memory_bytes - SUMMARY_BYTES))
@@ -907,9 +926,10 @@ class Store(Records, StoreLog):
         self.checkpoint(lambda: None, partial(self._delete_pages, begin))
 
     def _delete_pages(self, then: Callable[[BaseException | None], None], error: BaseException | None) -> None:
-        """Calls `then` after a flush, or first requests a second flush if the first one had paged collections.
+        """Calls `then` with the `error`, or None, of a flush that has just ended.
 
-        The second flush deletes the pages that the first one has freed.
+        If that flush has succeeded and had collections with pages, the method requests a second flush, and calls `then` only
+        after it. The second flush deletes the pages that the first flush has made obsolete.
         """
         if error is None and self._has_flushed_pages:
             self.checkpoint(lambda: None, then)
@@ -917,9 +937,10 @@ class Store(Records, StoreLog):
             then(error)
 
     def _purge_some(self, purge: Purge, deadline_ms: float) -> bool:
-        """Advances the purge of emptied buckets until the deadline. Returns whether memory still has rows to purge.
+        """Advances the purge until the deadline. Returns whether memory still has rows to purge; no flush may run while it
+        has.
 
-        No flush may run until memory is purged. After that, each call only gives the purge's next job to the worker.
+        Once memory is purged, a call only gives a worker the next job that removes rows from the engine.
         """
         while purge.step():
             self._walks.forget_indexes()
@@ -959,7 +980,10 @@ class Store(Records, StoreLog):
 
 
 def _record_count(chunk: bytes) -> int:
-    """Returns how many records an encoded chunk has. It reads only the msgpack header of the chunk's first column."""
+    """Returns the number of records in a *chunk*, an encoded batch of writes.
+
+    A chunk is a msgpack array of equally long arrays, so the function reads only the length of the first inner array.
+    """
     head = chunk[1]
     if head == 0xDC:
         return int.from_bytes(chunk[2:4], "big")

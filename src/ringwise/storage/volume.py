@@ -42,7 +42,10 @@ def settle(directory: Path) -> None:
 
 
 def volume_of(directory: Path) -> bytes:
-    """Returns a name of the file system that is the same in all containers of a machine, and differs on other machines."""
+    """Returns an identifier of the directory's file system.
+
+    All containers of a machine get the same identifier for the same file system, and no other machine gets it.
+    """
     machine = _BOOT_ID.read_text().strip() if _BOOT_ID.exists() else socket.gethostname()
     return f"{machine} {_btrfs_uuid(directory) or directory.stat().st_dev}".encode()
 

@@ -38,10 +38,11 @@ class Verdict(IntEnum):
 
 
 def load_strings(working_copy: WorkingCopy, expected: bytes, sessions: bytes, siblings: bytes) -> None:
-    """Replaces the key by a string with its siblings.
+    """Replaces the key's value by a string, which may have several siblings.
 
-    `siblings` is a msgpack list with the value, content type, flags and expiry of each, the newest first. `sessions` is a
-    context with the increments of RW.INCR that the value includes (V9), or empty.
+    `siblings` is a msgpack list with the value, content type, flags and expiry of each sibling, the newest first. `sessions`
+    is a causal context that names the increments of RW.INCR which the value includes (V9), or is empty. Raises
+    ContextOvertaken if the key was written since the causal context `expected` was read.
     """
     _check_unchanged(working_copy, expected)
     replaced = versions.context_with_record(Context.parse(sessions), working_copy.record) if sessions else None
@@ -53,27 +54,40 @@ def load_strings(working_copy: WorkingCopy, expected: bytes, sessions: bytes, si
 def load_collection(
     working_copy: WorkingCopy, expected: bytes, bytes_max: int, expiry_ms: int, role: bytes, *values: bytes
 ) -> None:
-    """Replaces the key by a collection or a HyperLogLog. The `values` are those that `copy.place` takes."""
+    """Replaces the key's value by a collection or a HyperLogLog.
+
+    `role` names its type, and `values` has its content in the format that `copy.place` takes. Raises ContextOvertaken if the
+    key was written since the causal context `expected` was read.
+    """
     _check_unchanged(working_copy, expected)
     place(working_copy, True, bytes_max, expiry_ms, 0, role, *values)
 
 
 def load_entries(working_copy: WorkingCopy, expected: bytes, bytes_max: int, expiry_ms: int, *entries: bytes) -> None:
-    """Replaces the key by a list whose elements keep their positions, by which a later merge recognizes them."""
+    """Replaces the key's value by a list whose elements keep their original *positions*, the ids by which a list sorts them.
+
+    A later merge of the same saved list recognizes the elements by these positions. Raises ContextOvertaken if the key was
+    written since the causal context `expected` was read.
+    """
     _check_unchanged(working_copy, expected)
     place(working_copy, True, bytes_max, expiry_ms, WITH_POSITIONS, LIST.entry.encode(), *entries)
 
 
 def load_staged(working_copy: WorkingCopy, expected: bytes, actor: bytes, expiry_ms: int) -> None:
-    """Replaces the key by a large collection, which its owners have staged under this actor (V11)."""
+    """Replaces the key's value by a large collection that was sent to the key's replicas in advance (V11).
+
+    The replicas keep that collection under `actor`, the writer's id in its version vector. Raises ContextOvertaken if the key
+    was written since the causal context `expected` was read.
+    """
     _check_unchanged(working_copy, expected)
     place_body(working_copy, actor, expiry_ms)
 
 
 def restore_string(working_copy: WorkingCopy, replaces: bool, sessions: bytes, siblings: bytes) -> int:
-    """Writes a string if the key is absent, or with `replaces` if it has another value. Returns a `Verdict`.
+    """Writes a saved string to the key if the key is absent. With `replaces`, it also overwrites a different value.
 
-    `sessions` and `siblings` are those that `load_strings` takes. Raises OverQuota and DisksFull.
+    Returns a `Verdict`, which says whether the string was written, and if not, why. `siblings` and `sessions` describe the
+    string, as for `load_strings`. Raises OverQuota and DisksFull.
     """
     saved = _decode_siblings(siblings)
     if working_copy.is_linearizable or working_copy.bucket.last_wins:
@@ -108,10 +122,12 @@ def restore_collection(
     role: bytes,
     *values: bytes,
 ) -> int:
-    """Writes a collection if the key is absent, or with `replaces` if it has another value. Returns a `Verdict`.
+    """Writes a saved collection to the key if the key is absent. With `replaces`, it also overwrites a different value.
 
-    `count` and `digest` are the `fingerprint` of the collection. The `values` are those that `copy.place` takes, and those of
-    a list have their positions. Raises CollectionTooLarge, OverQuota and DisksFull.
+    Returns a `Verdict`, which says whether the collection was written, and if not, why. `count` and `digest` are the
+    collection's number of members and its hash, as `fingerprint` computes them. `role` names its type, and `values` has its
+    content in the format that `copy.place` takes. The elements of a list come with the ids by which the list sorts them.
+    Raises CollectionTooLarge, OverQuota and DisksFull.
     """
     verdict = judge(working_copy.record, working_copy.wall_ms, role.decode(), count, digest, replaces)
     if verdict == Verdict.WRITTEN:
@@ -122,9 +138,11 @@ def restore_collection(
 
 
 def judge(record: bytes, wall_ms: int, role: str, count: int, digest: bytes, replaces: bool) -> Verdict:
-    """Compares the present record of a key with the `fingerprint` of a saved collection.
+    """Decides whether a saved collection is to be written over a key's present `record`. Returns WRITTEN if so, and otherwise
+    the `Verdict` that gives the reason.
 
-    The verdict WRITTEN means that the collection is to be written.
+    `role` names the saved collection's type. `count` and `digest` are its number of members and its hash, as `fingerprint`
+    computes them. A different present value is overwritten only with `replaces`.
     """
     shown = versions.visible_version(record, wall_ms)
     if shown is None:
@@ -137,15 +155,20 @@ def judge(record: bytes, wall_ms: int, role: str, count: int, digest: bytes, rep
 
 
 def check_room(working_copy: WorkingCopy) -> None:
-    """Raises OverQuota or DisksFull if the bucket refuses growth. No client's connection has checked that for an undo."""
+    """Raises OverQuota or DisksFull if the key's bucket accepts no more data.
+
+    A client's connection usually checks that. But the writes of `ringwise undo` come through no connection, so they need this
+    check.
+    """
     if working_copy.bucket.is_full:
         raise working_copy.bucket.no_room()
 
 
 def _check_unchanged(working_copy: WorkingCopy, expected: bytes) -> None:
-    """Raises ContextOvertaken if the key was written since the context `expected` was read.
+    """Raises ContextOvertaken if the key was written since the causal context `expected` was read. b"" skips the check.
 
-    An absent key passes: it has nothing to lose, and its owners may differ in their tombstones.
+    An absent key always passes. It has no value to lose, and its replicas may have different tombstones, which would look
+    like writes.
     """
     if expected and working_copy.exists() and versions.is_overtaken(Context.parse(expected), working_copy.record):
         raise ContextOvertaken

@@ -68,9 +68,10 @@ decode_part = msgpack.Decoder(SavedPart).decode
 
 
 def merge_part(working_copy: WorkingCopy, bytes_max: int, encoded_part: bytes) -> int:
-    """Merges one `SavedPart` of a saved value into the key, and returns a `Verdict`.
+    """Merges a value from a backup or snapshot into the key's present value. Returns a `Verdict`, which names the outcome.
 
-    A key that exists keeps its expiry. Raises CollectionTooLarge, NumberOverflow, OverQuota and DisksFull.
+    `encoded_part` is a `SavedPart`: a whole string, or some members of a collection. A key that exists keeps its expiry.
+    Raises CollectionTooLarge, NumberOverflow, OverQuota and DisksFull.
     """
     part = decode_part(encoded_part)
     shown = working_copy.visible()
@@ -95,7 +96,10 @@ def merge_part(working_copy: WorkingCopy, bytes_max: int, encoded_part: bytes) -
 
 
 def is_valid(part: SavedPart) -> bool:
-    """Returns whether the members of a part from a client fit its role. The caller checks the siblings and the sessions."""
+    """Returns whether the members in a piece of a saved value, which a client has sent, are valid for the type `part.role`.
+
+    The caller has to validate the contents of `part.siblings` and `part.sessions`.
+    """
     if part.role == STRING:
         return bool(part.siblings) and len(part.members) <= 1 and all(map(_is_number, part.members))
     return bool(part.members) and all(_fits(part.role, member) for member in part.members)
@@ -148,7 +152,11 @@ def _merge_members(working_copy: WorkingCopy, bytes_max: int, part: SavedPart) -
 
 
 def _adds_up(working_copy: WorkingCopy, part: SavedPart, shown: Sibling | None) -> bool:
-    """Returns whether a saved string is a number that has to be written as a contribution, and not as a value."""
+    """Returns whether a saved string is a number that is to be added to the key like an increment, instead of being set.
+
+    `shown` is the key's present visible version, or None. An absent key gets an increment if the saved number was made by
+    increments alone. An existing key gets an increment if its own value was made by increments alone.
+    """
     if not part.members:
         return False
     if shown is None:
@@ -177,19 +185,26 @@ def _add_to_counter(working_copy: WorkingCopy, saved: Member, sessions: bytes) -
 
 
 def _includes(contributions: Sequence[Sibling], saved: Member) -> bool:
-    """Returns whether a counter with these contributions has the saved number in its sum already."""
+    """Returns whether a counter's sum already includes the saved number.
+
+    A *contribution* is the sum of one writer's increments. It carries an *origin*, the timestamp at which its counter began.
+    The saved number is included if a contribution has one of the origins in `saved`.
+    """
     return any(each.flags in saved.origins for each in contributions)
 
 
 def _checked_amount(counter: HasNumber, saved: Member) -> bytes:
-    """Returns a saved number as the text of a contribution. Raises NumberOverflow if the counter has no room for it."""
+    """Returns a saved number as the text of an increment. Raises NumberOverflow if adding it would overflow the counter."""
     amount = number_of(saved.value)
     checked_sum(counter, amount if isinstance(counter.number, int) else Decimal(amount))
     return amount_text(amount)
 
 
 def _leave_own_contribution(working_copy: WorkingCopy, contributions: Sequence[Sibling]) -> None:
-    """Gives the next write a new actor if this node's actor has one of these contributions, which the write would replace."""
+    """Makes this node's next write of the key use a new writer id, if its present id has one of these contributions.
+
+    A *contribution* is the sum of one writer's increments of a counter. A write under the same id would replace that sum.
+    """
     actor = working_copy.dots.last_actor(working_copy.record)
     if any(each.actor == actor for each in contributions):
         working_copy.dots.retire(working_copy.record)
@@ -239,7 +254,10 @@ def _add_to_field(working_copy: WorkingCopy, bytes_max: int, kind: Kind, saved: 
 
 
 def _merge_elements(working_copy: WorkingCopy, bytes_max: int, members: Sequence[Member]) -> None:
-    """Puts the elements at their saved positions. These follow the time of the pushes, so the later pushes stay at the ends."""
+    """Inserts the saved elements that the key's list lacks, each at its saved *position*, the id by which a list sorts.
+
+    Positions follow from the time of the push. So elements that were pushed after the save stay at the ends of the list.
+    """
     present = elements(working_copy.record, working_copy.wall_ms)
     assert present is not None, "the key is a list, or absent"
     absent = {}
@@ -252,7 +270,11 @@ def _merge_elements(working_copy: WorkingCopy, bytes_max: int, members: Sequence
 
 
 def _merge_rows(working_copy: WorkingCopy, bytes_max: int, rows: dict[bytes, bytes]) -> None:
-    """Adds the rows that a stream lacks. `rows` has the saved ones by their names."""
+    """Merges the rows of a saved stream into the key's stream. `rows` has the saved rows by their names.
+
+    A *row* is an entry, a consumer group, a consumer, a pending entry, or the header with the stream's last id. The function
+    adds the rows that the stream lacks, and advances the header and the groups past the added entries where that is safe.
+    """
     stream = streams.stream_of(working_copy)
     absent = [row for name, row in rows.items() if not row.startswith((GROUPS, HEAD)) and stream.row(name) is None]
     ids = [row[ENTRY_ID] for row in absent if row.startswith(ENTRIES)]
@@ -277,7 +299,7 @@ def _merge_rows(working_copy: WorkingCopy, bytes_max: int, rows: dict[bytes, byt
 
 
 def _put_group(working_copy: WorkingCopy, bytes_max: int, group: Group, last: bytes | None) -> None:
-    """Writes a consumer group. With `last`, the group has also delivered all entries up to that id."""
+    """Writes a consumer group into the key's stream. If `last` is given, all entries up to that id are marked as delivered."""
     stream = streams.stream_of(working_copy)
     if last is not None:
         further = [each for each in group.cursors if each.id > last]

@@ -60,13 +60,16 @@ class SavedPart(Struct, array_like=True):
 
     @property
     def size_bytes(self) -> int:
-        """Returns about how long its encoding is."""
+        """Returns an estimate of the size of this part when it is encoded."""
         of_members = sum(len(each.name) + len(each.value) + MEMBER_BYTES for each in self.members)
         return of_members + sum(len(each[0]) for each in self.siblings)
 
 
 def role_of(shown: Sibling) -> str:
-    """Returns the role of the version that a key shows."""
+    """Returns the data type of a key whose visible version is `shown`.
+
+    The result is STRING for a string or a counter. For any other type, it is the internal content type of the version.
+    """
     return shown.content_type if shown.content_type.startswith("\0") else STRING
 
 
@@ -75,13 +78,18 @@ def saved_siblings(shown: Sequence[Sibling]) -> list[SavedSibling]:
 
 
 def sessions_in(record: bytes) -> bytes:
-    """Returns a context with the increments of RW.INCR that a record has seen, or b"" if it has seen none."""
+    """Returns an encoded causal context that names the increments of RW.INCR which a record has seen, or b"" if there are
+    none.
+    """
     vector, cloud = ([dot for dot in dots if is_session(dot[0])] for dots in versions.seen_dots(record).lists())
     return Context(vector, cloud).token() if vector or cloud else b""
 
 
 def parts_of(record: bytes, shown: Sibling, wall_ms: int) -> Iterator[SavedPart]:
-    """Yields the value of a record in parts, each of which one step can merge. `shown` is the record's visible version."""
+    """Yields the value of a record in parts, each small enough to be merged into a key by one update.
+
+    `shown` is the record's visible version. A string is always one part.
+    """
     role = role_of(shown)
     if role == STRING:
         siblings = saved_siblings(versions.siblings(record, wall_ms))
@@ -103,9 +111,10 @@ def parts_of(record: bytes, shown: Sibling, wall_ms: int) -> Iterator[SavedPart]
 
 
 def fingerprint(record: bytes, shown: Sibling, wall_ms: int, members_max: int | None = None) -> tuple[int, bytes]:
-    """Returns the number of members of a collection, and a digest that is equal for collections that show the same.
+    """Returns the number of members of a collection, and a hash of its content. `shown` is the record's visible version.
 
-    With `members_max`, it reads at most one member more than that, which is enough to tell that the collection is larger.
+    Two collections that look the same to a client have the same hash. If `members_max` is given, the function reads at most
+    `members_max` + 1 members, which is enough to tell that the collection is larger.
     """
     role = shown.content_type
     members = _members_of(record, role, wall_ms)
@@ -126,12 +135,18 @@ def fingerprint(record: bytes, shown: Sibling, wall_ms: int, members_max: int | 
 
 
 def _without_time(row: bytes) -> bytes:
-    """Returns a row of a stream without the idle time of a consumer or a pending entry, which an import does not keep."""
+    """Returns an encoded item of a stream with its idle time cleared, if the item is a consumer or a pending entry.
+
+    Any other item is returned unchanged. Comparisons have to ignore idle times, because an import does not keep them.
+    """
     return stream_rows.with_time(row, 0) if row.startswith((stream_rows.CONSUMERS, stream_rows.PENDING)) else row
 
 
 def _as_number(record: bytes, shown: Sibling, wall_ms: int) -> list[Member]:
-    """Returns the one member that stands for a string which is a number, or no member for any other string."""
+    """Returns a list with one `Member` that has a string's value, if that value is a number. Otherwise the list is empty.
+
+    `shown` is the visible version of the string's record.
+    """
     try:
         number_of(shown.value)
     except NotANumber:
@@ -146,7 +161,11 @@ def _origins(base: Sibling | None, contributions: Sequence[Sibling]) -> list[int
 
 
 def _members_of(record: bytes, role: str, wall_ms: int) -> Iterator[Member]:
-    """Yields the members of the collection that a record shows. For a stream, these are all rows but those of its groups."""
+    """Yields the visible members of the collection in a record. `role` names the collection's type.
+
+    A stream yields its entries, consumers, pending entries and header, but not its consumer groups. A HyperLogLog is one
+    member.
+    """
     if role == ESTIMATE:
         yield Member(b"", versions.hyperloglog_value(record, wall_ms) or b"")
     elif role == MEMBER:
@@ -168,7 +187,10 @@ def _members_of(record: bytes, role: str, wall_ms: int) -> Iterator[Member]:
 
 
 def _rows_of(stream: Stream) -> Iterator[Member]:
-    """Yields the entries before the pending entries, since XAUTOCLAIM would drop a pending entry whose entry is absent."""
+    """Yields a stream's entries, consumers, pending entries and header, in this order.
+
+    The entries have to be restored first, since XAUTOCLAIM would drop a pending entry whose entry is absent.
+    """
     for section in (stream_rows.ENTRIES, stream_rows.CONSUMERS, stream_rows.PENDING):
         yield from (Member(b"", row.value) for row in stream.rows(section, section))
     yield Member(b"", stream.head()._replace(epoch=stream_rows.NO_EPOCH).value())

@@ -30,16 +30,21 @@ LINK_PATIENCE_MS = 2_000.0  # A node that has just started may not have dialled 
 
 
 class KeptSnapshot(Protocol):
-    """A verified snapshot with the rows of a flush (storage/backups/old_copies.py)."""
+    """A verified snapshot of the buckets that one FLUSHDB, FLUSHALL or drop has emptied (storage/backups/old_copies.py).
+
+    A *section* is the rows of one bucket in one slot. The *table of contents* has a hash of each section.
+    """
 
     @property
     def contents(self) -> bytes:
-        """Returns the table of contents of the flushed buckets and of the hints."""
+        """Returns the encoded table of contents, for the sections of the emptied buckets and of the hints."""
 
     def read(self, sections: Sequence[bytes], start: bytes, bytes_max: int) -> tuple[RowBatch, bytes]:
-        """Returns the next rows of these ascending sections from a storage key on, and the key at which to go on.
+        """Returns about `bytes_max` of the rows of these sections from the storage key `start` on, and the `start` for the
+        next call.
 
-        That key is b"" after the last row. Call it in a worker. Raises an exception if the snapshot cannot be read.
+        The sections must ascend. The returned key is b"" after the last row. Call this method in a worker. It raises an
+        exception if the snapshot cannot be read.
         """
 
 
@@ -52,10 +57,13 @@ class DonorFailed(Failure):
 
 
 class KeptRowSender(NodeProtocol):
-    """Answers questions about the kept snapshot that this node has opened for an undo."""
+    """Sends other nodes the rows of a snapshot that this node has opened for `ringwise undo`.
+
+    The snapshot has the buckets that one *flush*, such as a FLUSHDB, has emptied.
+    """
 
     def __init__(self, shared: SharedState, snapshot_of: Callable[[int], KeptSnapshot | None]) -> None:
-        """`snapshot_of` returns the open snapshot of a flush, or None."""
+        """Keeps `snapshot_of`, which takes the number of a flush, and returns its snapshot, or None if that is not open."""
         super().__init__(shared)
         self._snapshot_of = snapshot_of
 
@@ -79,7 +87,11 @@ class KeptRowSender(NodeProtocol):
 
 
 def fetch_contents(job: Job, donor: NodeId, flush: int) -> bytes:
-    """Returns the table of contents of a member's snapshot. Raises DonorFailed."""
+    """Fetches the table of contents of the snapshot that the node `donor` keeps of emptied buckets. Raises DonorFailed.
+
+    `flush` is the number of the FLUSHDB, FLUSHALL or drop that has emptied them. The table has a hash for each bucket and
+    slot.
+    """
     pieces: list[bytes] = []
     offset = 0
     while piece := _ask(job, donor, GetKeptContents, KeptContents, flush, offset).piece:
@@ -89,7 +101,11 @@ def fetch_contents(job: Job, donor: NodeId, flush: int) -> bytes:
 
 
 def fetch_rows(job: Job, donor: NodeId, flush: int, sections: Sequence[bytes]) -> Iterator[RowBatch]:
-    """Yields all rows of these ascending sections of a member's snapshot. Raises DonorFailed."""
+    """Fetches rows from the snapshot that the node `donor` keeps of emptied buckets, and yields them in batches.
+
+    `flush` is the number of the FLUSHDB, FLUSHALL or drop that has emptied the buckets. Each of the ascending `sections`
+    names the rows of one bucket in one slot. Raises DonorFailed.
+    """
     for at in range(0, len(sections), SECTIONS_AT_ONCE):
         asked = [*sections[at : at + SECTIONS_AT_ONCE]]
         start = asked[0]

@@ -43,7 +43,7 @@ class Order(Struct, frozen=True):
 
 
 class Tally(Struct):
-    """Counts what has become of the saved keys."""
+    """Counts the outcomes for the keys that an undo or a restore writes back from a saved copy."""
 
     written: int = 0
     equal: int = 0
@@ -99,10 +99,11 @@ class Progress(Struct):
 def share_out(
     slots: Iterable[int], topology: Topology, members: Collection[NodeId], keepers: Collection[NodeId]
 ) -> dict[NodeId, list[int]]:
-    """Returns the slots on which each of the members is to work.
+    """Divides the slots of an undo of FLUSHDB among the `members`, and returns each member's slots.
 
-    Any member can work on any slot. But an owner by this topology need not forward the writes, and one that keeps the flush
-    need not fetch the rows.
+    Any member can restore any slot. But an owner of the slot in `topology` is preferred, because it need not forward the
+    writes. Among the owners, one of the `keepers` is preferred. A keeper has its own snapshot of the deleted rows, and so
+    need not fetch these rows.
     """
     shares: dict[NodeId, list[int]] = {}
     for slot in slots:
@@ -113,6 +114,9 @@ def share_out(
 
 
 def verdict_of_both(first: int, second: int) -> int:
-    """Returns the verdict on a key from the verdicts on two successive parts of its merge."""
+    """Combines two `Verdict` outcomes into one, for a saved value that is merged into its key in several parts.
+
+    `first` is the outcome of the earlier parts, and `second` is that of the next part.
+    """
     is_first_decisive = first in (Verdict.WRITTEN, Verdict.MERGED, Verdict.OTHER_TYPE)
     return first if is_first_decisive and second != Verdict.OTHER_TYPE else second

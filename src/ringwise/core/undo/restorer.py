@@ -34,22 +34,33 @@ class NotFetched(Exception):
 
 
 class OldCopies(Protocol):
-    """Merges the snapshots of all members (storage/backups/old_copies.py). Call its methods in a worker."""
+    """Merges the snapshots that the cluster's members keep of a bucket that was emptied, as by FLUSHDB.
+
+    A *section* is the rows of one bucket in one slot. A snapshot's *table of contents* has a hash of each section. The caller
+    fetches the sections that this node lacks from other members, and adds their rows. Call all methods in a worker.
+    storage/backups/old_copies.py has the implementation.
+    """
 
     def open(self, contents: Mapping[NodeId, bytes]) -> None:
-        """Begins with the tables of contents of the other members."""
+        """Prepares the merge. `contents` has the table of contents of each other member's snapshot."""
 
     def lacking(self, slots: Sequence[int]) -> dict[NodeId, list[bytes]]:
-        """Returns the sections that `records` is known to need for these slots, by the member that has them."""
+        """Returns the sections that have to be fetched before `records` can read these slots, by the member that has them.
+
+        `records` may still find that it needs further sections.
+        """
 
     def add(self, donor: NodeId, batch: RowBatch) -> None:
-        """Keeps rows of a member's snapshot."""
+        """Stores a batch of rows that were fetched from the snapshot of the member `donor`."""
 
     def complete(self, donor: NodeId, sections: Sequence[bytes]) -> None:
         """Notes that all rows of these sections were added."""
 
     def records(self, slots: Sequence[int]) -> Iterator[tuple[bytes, bytes]]:
-        """Yields each key of the flushed bucket in these slots, with its merged record. Raises NotFetched and DonorFailed."""
+        """Yields each key that the emptied bucket had in these slots, with the merge of its records from all snapshots.
+
+        Raises NotFetched if a needed section was not added, and DonorFailed if a member's snapshot is damaged.
+        """
 
     def forget(self) -> None:
         """Removes all added rows."""
@@ -58,16 +69,21 @@ class OldCopies(Protocol):
 
 
 class Restorer(NodeProtocol):
-    """Starts the jobs that carry out orders. They do not hold up quiescence (V8), because they store no old record."""
+    """Starts the jobs that carry out *orders*. An order asks this node to write back the keys that an emptied bucket had in
+    some slots.
+
+    Tombstone collection need not wait for these jobs (V8), because they store no old record.
+    """
 
     def __init__(self, shared: SharedState, means: Means) -> None:
         super().__init__(shared)
         self._means = means
 
     def start(self, order: Order, copies: OldCopies, why_stop: Callable[[], str]) -> Progress:
-        """Begins the work, and returns its progress, which changes until it `has_ended`.
+        """Starts a job for the order, and returns a `Progress` that the job updates until it sets `has_ended`.
 
-        The work ends early if `why_stop` returns a reason. It closes `copies`.
+        The job reads the old keys from `copies`, and closes `copies` at its end. It ends early if `why_stop` returns a
+        reason.
         """
         progress = Progress()
 
@@ -92,7 +108,9 @@ class Restorer(NodeProtocol):
 
 
 class _Work(NodeProtocol):
-    """Carries out one order, on the fiber of its job."""
+    """Carries out one *order*: writes back the keys that an emptied bucket had in some slots. It runs on the fiber of a
+    background job.
+    """
 
     def __init__(
         self, shared: SharedState, job: Job, order: Order, copies: OldCopies, check: Callable[[], None]

@@ -80,10 +80,18 @@ class _Replies(Collector):
 
 
 class KeyWriter(NodeProtocol):
-    """Writes the keys of one order, on the fiber of its job."""
+    """Writes the saved keys of an emptied bucket into a target bucket, for `ringwise undo`. It runs on the fiber of a
+    background job.
+
+    A *step* is one atomic update of a key at its present replicas. A *verdict* says whether a saved key was written, and if
+    not, why.
+    """
 
     def __init__(self, shared: SharedState, means: Means, job: Job, order: Order, check: Callable[[], None]) -> None:
-        """Waits until this node has heard of the target bucket. `check` raises Stopped if the job has to end."""
+        """Waits until this node knows the target bucket, `order.target`. Raises Stopped if the wait times out.
+
+        `check` is called between writes, and has to raise Stopped if the job is to end.
+        """
         super().__init__(shared)
         self._means = means
         self._job = job
@@ -97,9 +105,10 @@ class KeyWriter(NodeProtocol):
         self._bytes_max = self._config.collection_limit(self._bucket.has_pages)
 
     def write(self, records: Iterator[tuple[bytes, bytes]]) -> Tally:
-        """Writes each (key, merged record) that shows a value, and returns what has become of these keys.
+        """Writes back the value of each saved (key, record), and returns the counts of the outcomes.
 
-        A worker reads the records. Raises Stopped, and what the iterator raises.
+        It skips deleted, expired and temporary keys. A worker advances the iterator `records`. Raises Stopped, and whatever
+        the iterator raises.
         """
         tally = Tally()
         while keys := self._compute(self._next_keys, records, self._now.wall_ms):
@@ -118,7 +127,11 @@ class KeyWriter(NodeProtocol):
     # -- in a worker
 
     def _next_keys(self, records: Iterator[tuple[bytes, bytes]], wall_ms: int) -> list[SavedKey]:
-        """Returns the next few keys that show a value, or no keys after the last one."""
+        """Takes the next few keys from `records`, and prepares their writes. Returns an empty list when `records` is
+        exhausted.
+
+        It skips deleted, expired and temporary keys.
+        """
         keys = []
         size_bytes = 0
         for key, record in records:
@@ -130,7 +143,11 @@ class KeyWriter(NodeProtocol):
         return keys
 
     def _saved_key(self, key: bytes, record: bytes, wall_ms: int) -> SavedKey | None:
-        """Returns how a key is to be written, or None if it was deleted or has expired."""
+        """Prepares the write of a saved key. Returns None if the key was deleted or has expired.
+
+        The result has a step if one step can write the key. Otherwise it has the record, or the reason why the key is
+        refused.
+        """
         is_plain = record[FORM_AT] == PLAIN
         record = record if is_plain else indexed_if_large(state_of(record))
         shown = versions.visible_version(record, wall_ms)
@@ -173,7 +190,11 @@ class KeyWriter(NodeProtocol):
     # -- on the fiber
 
     def _run_all(self, steps: Sequence[tuple[bytes, Step]]) -> list[int | Failure]:
-        """Runs each (key, step), and returns their verdicts. A step that can never succeed gets its failure instead."""
+        """Runs the step of each (key, step) pair, and returns the verdicts. It repeats the steps that fail for a passing
+        reason.
+
+        For a step that can never succeed, the result has the failure instead of a verdict.
+        """
         outcomes: dict[int, int | Failure] = {}
         deadline_ms = self._now.now_ms + PATIENCE_MS
         while waiting := [at for at in range(len(steps)) if at not in outcomes]:
@@ -201,7 +222,11 @@ class KeyWriter(NodeProtocol):
         return replies
 
     def _write_long(self, saved: SavedKey) -> int | Failure:
-        """Writes a key that needs more than one step. Returns its verdict, or the failure for which it is left out."""
+        """Writes a saved key that is too large for one step. Returns its verdict, or the failure for which the key is left
+        out.
+
+        A key that exceeds a size limit of this node is left out at once.
+        """
         if saved.refusal:
             return Refused(saved.refusal)
         wall_ms = self._now.wall_ms
@@ -232,7 +257,11 @@ class KeyWriter(NodeProtocol):
         return verdict
 
     def _place(self, saved: SavedKey, shown: Sibling, wall_ms: int) -> Verdict:
-        """Compares a large collection with its key, and places a copy of it if that is due. Raises a Failure."""
+        """Writes a large saved collection to its key if the key is absent, or if the undo is to replace a different value.
+
+        It sends the collection to the replicas first, and then makes it the key's value in one step. Returns the verdict.
+        Raises a Failure.
+        """
         bucket = self._bucket
         role = shown.content_type
         replaces = self._order.mode is Mode.REPLACE
@@ -259,7 +288,10 @@ class KeyWriter(NodeProtocol):
         return Verdict.WRITTEN
 
     def _is_lasting(self, failure: Failure) -> bool:
-        """Returns whether a failure is the final outcome of its key. Raises Stopped if all further keys would get it, too."""
+        """Returns whether a write that has failed with `failure` would fail again, so that its key has to be left out.
+
+        Raises Stopped if the writes of all further keys would fail, too.
+        """
         self._check()
         if isinstance(failure, Stopped | DisksFull):
             raise Stopped(str(failure))

@@ -45,7 +45,7 @@ _BUCKET = slice(2, 2 + BUCKET_BYTES)
 
 
 class FlushedBucket(msgspec.Struct, frozen=True):
-    """An incarnation that has ended. The counts are estimates of what this node had of it."""
+    """The former content of a bucket that was emptied or dropped. The counts are estimates of what this node had of it."""
 
     prefix: bytes
     label: str
@@ -56,7 +56,10 @@ class FlushedBucket(msgspec.Struct, frozen=True):
 
 
 class FlushNote(msgspec.Struct, frozen=True):
-    """Names the incarnations that have ended between two documents of a node. One that was away skips several epochs."""
+    """A *note*, which names the buckets that one *flush*, such as a FLUSHDB or the drop of a bucket, has emptied.
+
+    The flush lies between two successive topology documents of a node. A node that was away skips several epochs.
+    """
 
     node: NodeId
     before: int
@@ -85,14 +88,18 @@ class FlushNote(msgspec.Struct, frozen=True):
 
 
 def write_note(directory: Path, note: FlushNote) -> None:
-    """Writes a note into its file in the directory, without a sync. Raises OSError."""
+    """Writes a `FlushNote`, the description of emptied buckets, into its file in the directory, without an fsync. Raises
+    OSError.
+    """
     (directory / note.file_name).write_bytes(with_checksum(msgspec.msgpack.encode(note)))
 
 
 def load_notes(directory: Path, node: NodeId) -> list[tuple[FlushNote, Path]]:
-    """Returns this node's notes in the order of their epochs, each with its directory. Raises OSError.
+    """Reads this node's *notes*, the files that describe which buckets were emptied, from the directory and its
+    subdirectories.
 
-    It deletes damaged notes, those of other nodes, and the directories without a note, which a crash has left.
+    Returns each note with the directory that has it, oldest first. The function deletes damaged notes and the notes of other
+    nodes. It also deletes subdirectories without a note, which a crash has left. Raises OSError.
     """
     found = []
     for path in [*directory.glob(f"*{_NOTE}"), *directory.glob(f"*/*{_NOTE}")]:
@@ -108,11 +115,13 @@ def load_notes(directory: Path, node: NodeId) -> list[tuple[FlushNote, Path]]:
 
 
 def least_needed(notes: list[FlushNote], pinned: Container[int] = ()) -> FlushNote:
-    """Returns the note that is dropped if there are too many: the smallest, where each flush of the same buckets halves the
-    size.
+    """Chooses which *note* to discard when there are too many. A note describes the saved rows of one FLUSHDB or the like.
 
-    So a test suite displaces its own flushes, whether it uses one bucket again and again, or many small ones. The newest
-    notes always stay, and one with a `pinned` epoch is chosen last. `notes` have to be in the order of their epochs.
+    It chooses the note with the least weight. The weight is the size of the saved rows, halved once for each note that names
+    the same buckets. So a test suite that empties one bucket often, or many small buckets, displaces only its own notes.
+
+    The last NEWEST_KEPT notes are never chosen. A note whose epoch is in `pinned` is chosen only if no other note can be.
+    `notes` have to be in the order of their epochs.
     """
     names = [tuple([each.label for each in note.buckets]) for note in notes]
     counts = Counter(names)
@@ -121,9 +130,10 @@ def least_needed(notes: list[FlushNote], pinned: Container[int] = ()) -> FlushNo
 
 
 def vote_rows(engine: Engines) -> Pairs:
-    """Returns the rows with this node's votes on steps. Raises ReadFailed.
+    """Returns the rows that store this node's Paxos votes on updates of groups of keys (R12). Raises ReadFailed.
 
-    Call it by `Store.checkpoint`, because votes move between rows, and a flush of the memtable could let the scan miss one.
+    Call it in a job of `Store.checkpoint`, during which the memtable is not flushed. A vote can move from one row to another,
+    so a flush during the scan could make the scan miss that vote.
     """
     slot = slot_of(STEPS).to_bytes(2)
     pages = _pages(engine, *(slot + each for each in range_of(HINTS.prefix)))
@@ -133,9 +143,11 @@ def vote_rows(engine: Engines) -> Pairs:
 def copy_rows(
     engine: Engines, prefixes: Collection[bytes], votes: Pairs, snapshot: Path
 ) -> Generator[None, None, None]:
-    """Makes a snapshot with only the incarnations that have these prefixes, their late writes, and the given votes.
+    """Writes a snapshot of the buckets with these prefixes into the directory `snapshot`.
 
-    It yields to divide the work. Raises StorageError, RecordDamaged and OSError.
+    The snapshot also gets `votes`, the rows with this node's Paxos votes, and the buckets' *late writes*. A late write was
+    acknowledged without Paxos although its key had become linearizable, and is stored apart from that key. The function
+    yields now and then, so that the caller can pause. Raises StorageError, RecordDamaged and OSError.
     """
     with closing(SnapshotWriter(snapshot)) as copy:
         btree_bytes = 0
@@ -154,7 +166,11 @@ def copy_rows(
 
 
 def _rows_of(engine: Engines, prefixes: Collection[bytes]) -> Iterator[Pairs]:
-    """Yields the rows of these incarnations and their late writes, in ascending runs. A run may be empty. Raises ReadFailed."""
+    """Yields the rows of the buckets with these prefixes, as lists of (key, value) in ascending order. A list may be empty.
+
+    The rows include the buckets' *late writes*. A late write was acknowledged without Paxos although its key had become
+    linearizable, and is stored among the hints. Raises ReadFailed.
+    """
     wanted = [range_of(each) for each in sorted({*prefixes, HINTS.prefix})]
     run = Pairs()
     read = 0

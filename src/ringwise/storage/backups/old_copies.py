@@ -42,17 +42,25 @@ class _Rows:
         self.pages.cache.resize(PAGE_CACHE_BYTES)
 
     def get_now(self, _key: bytes) -> None:
-        """Returns None, since any row may need the disk."""
+        """Returns None, which tells the caller that the row cannot be read without waiting for the disk."""
 
     def close(self) -> None:
-        """Does nothing, since the rows outlast their reader."""
+        """Does nothing, because these rows are still needed after the backup's reader has closed them."""
 
 
 class OpenSnapshot(_Rows):
-    """This node's verified snapshot of a flush. Any thread may read it, and gets ReadFailed after `give_up`."""
+    """This node's verified snapshot of the buckets that one FLUSHDB, FLUSHALL or drop has emptied.
+
+    A *section* is the rows of one bucket in one slot. A *table of contents* has a hash of each section. Any thread may read
+    the snapshot. After `give_up`, a read raises ReadFailed.
+    """
 
     def __init__(self, engine: Engine, all_contents: bytes, prefixes: Collection[bytes]) -> None:
-        """`all_contents` is the table of contents of the whole engine, and `prefixes` name the flushed incarnations."""
+        """Wraps `engine`, which has the snapshot's rows, and extracts the table of contents of the emptied buckets and the
+        hints.
+
+        `all_contents` is the table of contents of the whole engine. `prefixes` are the key prefixes of the emptied buckets.
+        """
         super().__init__()
         self.all_contents = all_contents
         wanted = {*prefixes, HINTS.prefix}
@@ -71,7 +79,11 @@ class OpenSnapshot(_Rows):
             return self._open_engine().get_many(keys)
 
     def read(self, sections: Sequence[bytes], start: bytes, bytes_max: int) -> tuple[RowBatch, bytes]:
-        """Returns the next rows of these sections, and the storage key at which to go on, or b"" after the last row."""
+        """Returns about `bytes_max` of the rows of these sections from the storage key `start` on, and the `start` for the
+        next call.
+
+        The sections must ascend. The returned key is b"" after the last row.
+        """
         batch = RowBatch()
         room_bytes = bytes_max
         for section in sections:
@@ -128,7 +140,9 @@ class _FetchedRows(_Rows):
 
 
 class _Reader(BackupReader):
-    """Raises NotFetched instead of reading a section that is lacking."""
+    """Reads the snapshots of the cluster's members as one backup, and raises NotFetched if it needs a section that this node
+    has not fetched yet. A *section* is the rows of one bucket in one slot.
+    """
 
     def __init__(self, backup: Backup, fetched: Mapping[NodeId, _FetchedRows]) -> None:
         super().__init__(backup)
@@ -136,7 +150,7 @@ class _Reader(BackupReader):
         self._fetched = fetched
 
     def lacking(self, slots: Sequence[int], buckets: Container[bytes]) -> dict[NodeId, list[bytes]]:
-        """Returns the sections that `records` would read from other members' snapshots, and that are not fetched."""
+        """Returns the unfetched sections that `records` would read for these slots and buckets, by the member that has them."""
         sources = sources_of(self._all_copies, slots, buckets)
         lacking = {node: sorted(sources.get(node, {}).keys() - rows.complete) for node, rows in self._fetched.items()}
         return {node: sections for node, sections in lacking.items() if sections}
@@ -171,13 +185,17 @@ class _Copy(Snapshot):
 
 
 class MergedCopies:
-    """Implements `OldCopies` of core/undo/restorer.py for one order. Its methods raise StorageError and sqlite3.Error."""
+    """Merges the snapshots that the cluster's members keep of an emptied bucket, for one request of `ringwise undo`.
+
+    It implements `OldCopies` of core/undo/restorer.py. A *section* is the rows of one bucket in one slot. The methods raise
+    StorageError and sqlite3.Error.
+    """
 
     _database: sqlite3.Connection
     _reader: _Reader
 
     def __init__(self, order: Order, me: NodeId, own: OpenSnapshot | None) -> None:
-        """`own` is this node's snapshot, or None if it has none open."""
+        """Keeps its arguments. `order` is the request, and `own` is this node's snapshot, or None if the node has none open."""
         self._order = order
         self._me = me
         self._own = own
@@ -205,7 +223,10 @@ class MergedCopies:
         self._reader = _Reader(Backup([*self._copies.values()]), self._fetched)
 
     def lacking(self, slots: Sequence[int]) -> dict[NodeId, list[bytes]]:
-        """Returns the sections of the flushed bucket that these slots need, and until the first merge also all hints."""
+        """Returns the sections that have to be fetched to merge these slots, by the member that has them.
+
+        Until `records` has run for the first time, the result also has all sections with hints of the other members.
+        """
         lacking = self._reader.lacking(slots, {self._order.prefix})
         for donor in self._fetched if self._unsettled is None else ():
             hints = (each for each in self._copies[donor].sections(EVERY_SLOT) if bucket_of(each) == HINTS.prefix)

@@ -71,7 +71,10 @@ class _Queue:
 
 
 class ColdReads:
-    """Reads records that are only on disk into the cache, in workers, and calls back the operations that wait for them."""
+    """Reads records that are only on disk into the cache, in workers, and calls back the operations that wait for them.
+
+    The *engine* is the storage on the disk. A *row key* is a client's key behind the prefix of its bucket.
+    """
 
     def __init__(
         self,
@@ -84,7 +87,8 @@ class ColdReads:
     ) -> None:
         """Makes empty queues, in which up to `queue_max` callbacks can wait.
 
-        `convert` is called for each loaded collection that is stored as one row, although it is large enough for pages (S10).
+        `convert` is called for each loaded collection that is stored as one row, but is so large that it should be split into
+        several rows, its *pages* (S10).
         """
         self._convert = convert
         self._engine = engine
@@ -103,7 +107,7 @@ class ColdReads:
         self.flushes = 0  # The store counts the ended flushes here.
 
     def restart(self) -> None:
-        """Makes the reads and listings that are under way begin again, as after a flush."""
+        """Marks the results of all running reads and key listings as outdated, so that they read the engine again."""
         self.flushes += 1
 
     def load(self, slot: int, row_key: bytes, then: Callable[[], None]) -> bool:
@@ -145,7 +149,7 @@ class ColdReads:
         return None if record is None or (keep and not self._cache.add_until_trim(slot, row_key, record)) else record
 
     def submit(self) -> None:
-        """Gives the queued reads to the workers. It is called at the end of each turn."""
+        """Gives the queued reads to the workers. It is called at the end of each iteration of the event loop."""
         if self._now_keys:
             self._now_keys = 0
             self._missed.clear()
@@ -198,9 +202,10 @@ class ColdReads:
 
 
 def _read(engine: Engine, keys: Sequence[bytes], bytes_max: int, whole: set[int]) -> list[bytes | None]:
-    """Returns the checked records of the first keys, until they take `bytes_max`. A damaged record is None.
+    """Reads and verifies the records of `keys` in order, and returns them. A damaged record is None.
 
-    The set `whole` gets the indexes of the collections that are stored as one row, but should be converted to pages.
+    It stops early once the records take `bytes_max` of memory. If a collection is stored as one row, but should be split into
+    several rows (*pages*), the function adds the collection's index in the result to the set `whole`.
     """
     records: list[bytes | None] = []
     size = 0
@@ -221,7 +226,10 @@ def _needs_worker(record: bytes) -> bool:
 
 
 def checked(record: bytes | None) -> bytes | None:
-    """Verifies a record from the engine, and returns it in the form that the store keeps in memory, or None if it is damaged."""
+    """Verifies the checksum of a record from the engine, and returns the record, or None if it is damaged.
+
+    A large record is returned decoded and indexed, as the store keeps it in memory.
+    """
     if isinstance(record, Indexed):  # a head that was opened
         return record
     try:

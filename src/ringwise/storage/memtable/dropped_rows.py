@@ -40,7 +40,10 @@ class DroppedRows:
                 self.hide(slots, ranges)
 
     def hide(self, slots: bytes, ranges: Ranges) -> None:
-        """Hides the rows of these slots whose prefixes are in the ranges, and no others."""
+        """Sets which rows are hidden: the rows in `slots` whose bucket prefixes are in `ranges`. No other row stays hidden.
+
+        `slots` has a byte for each slot, which is 1 if the slot was dropped.
+        """
         self.slots = slots
         self.ranges = ranges
         self._is_void = void_test(ranges)
@@ -56,10 +59,11 @@ class DroppedRows:
         return (lambda slot, row_key: slots[slot] == 1 and is_void(row_key)) if slots else None
 
     def freeze(self) -> Pairs:
-        """Returns the (key, value) pairs with which the flush that begins now stores which rows are hidden, and how much of
-        their disk space is not freed yet.
+        """Returns the (key, value) pairs that a beginning flush has to write, so that the dropped rows stay hidden after a
+        crash.
 
-        That is one row. If nothing is left to store, it is the deletion of the earlier row, or no row at all.
+        The result is usually one pair. Its value says which rows are hidden, and how much of their disk space is not freed
+        yet. If there is nothing to store, the result deletes the pair of an earlier flush, or is empty.
         """
         was_stored = self._is_stored
         self._is_stored = bool(self.slots or self.unreclaimed_bytes)

@@ -48,7 +48,10 @@ _record_in = itemgetter(1)
 
 
 class Flush:
-    """Writes a frozen memtable to the engine, and then moves its records to the cache, in short steps."""
+    """Writes a frozen memtable to the engine, and then moves its records to the cache.
+
+    The work is divided into short *steps* on the event loop. A *writer* is the engine's object that makes the new files.
+    """
 
     def __init__(
         self,
@@ -63,9 +66,10 @@ class Flush:
         uncached: Collection[int],
         on_flushed: Callable[[BaseException | None], None],
     ) -> None:
-        """Prepares the flush of `tables`, which must not change any more. The `uncached` slots add no keys to the cache.
+        """Prepares the flush of `tables`, the memtable's dictionaries for the slots, which must not change any more.
 
-        `on_flushed` is called with None when the engine has the records, or with the error.
+        The flush adds no keys of the `uncached` slots to the cache. `on_flushed` gets None once the engine has the records,
+        or gets the error if the flush fails.
         """
         self._tables = tables
         self._ingested = ingested
@@ -246,9 +250,9 @@ def _used_slots(tables: list[dict[bytes, bytes]]) -> Iterator[int]:
 
 
 def sorted_runs(tables: Iterable[tuple[int, dict[bytes, bytes]]]) -> Iterator[Pairs]:
-    """Yields the rows of the (slot, table) pairs as short lists of (storage key, record), in ascending order.
+    """Yields the rows of the (slot, dictionary of records) pairs as short lists of (storage key, record), in ascending order.
 
-    The slots must ascend. An empty list only lets the caller pause.
+    The slots must ascend. A list may be empty, which gives the caller a chance to pause during a long sort.
     """
     run: Pairs = []
     for slot, table in tables:

@@ -71,7 +71,7 @@ def without(ranges: Ranges, prefixes: Iterable[bytes]) -> Ranges:
 
 
 def rewrite_pays(engine: Engine, removed_bytes: float) -> bool:
-    """Returns whether the space of removed rows is worth a rewrite of all files."""
+    """Returns whether it is worth rewriting all files of the engine to free the `removed_bytes` that removed rows take."""
     return engine.table_bytes <= max(REWRITE_BYTES, REWRITE_FACTOR * removed_bytes)
 
 
@@ -138,7 +138,7 @@ class Purge:
         return self._clock_ms() < self._due_ms
 
     def step(self) -> bool:
-        """Removes a few rows from the memtable or the cache. Returns False if none are left there."""
+        """Removes a few of the purge's rows from the memtable or the cache. Returns False once memory has no such row left."""
         if self._steps is not None:
             for _ in self._steps:
                 return True
@@ -147,11 +147,11 @@ class Purge:
         return False
 
     def submit(self) -> None:
-        """Gives the next job to the worker: to delete rows from the next slots of the engine, or at last to reclaim their
-        space.
+        """Gives the purge's next job to the worker. A job deletes rows from some slots of the engine, and a final job frees
+        their disk space.
 
-        It does nothing while a job runs, while memory is not yet purged, or in the pause after a failure. After the last job,
-        it sets `ended`.
+        The method does nothing while a job runs, while memory is not yet purged, or in the pause after a failure. It sets
+        `ended` when no job is left.
         """
         if self._working or self.ended or self._steps is not None or self.is_paused:
             return

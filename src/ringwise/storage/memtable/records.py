@@ -61,9 +61,15 @@ _UNLISTED = b"?"  # in the place of a record that the memtable lacks; it fits no
 class Records:
     """The base class of `Store` that finds, sets and lists records.
 
-    A row key is a client's key behind the prefix of its bucket. A listing, or *walk*, goes by scan *position*, which consists
-    of a key's slot and hash. Its `wanted` has a byte for each slot, which is 1 if the slot is to be listed; b"" means all
-    slots. The *summaries* are the Merkle tree, the counts and the expiry index.
+    A *row key* is a client's key behind the prefix of its bucket. The *engine* is the storage on the disk. A `memory` bucket
+    is a cache that keeps its keys in memory. *Ingested* rows have come in bulk from another node, and bypass the memtable. A
+    *delta* is a record that has only the changes to a collection. A large collection is stored in several rows, its *pages*.
+
+    A *walk* lists keys in the order of their *positions*. A position consists of a key's slot and hash. The argument `wanted`
+    has a byte for each slot, which is 1 if the slot is to be listed; b"" means all slots.
+
+    The *summaries* are the Merkle tree, the counts of records, keys and bytes, and the expiry index. Each write waits in a
+    *journal* in memory until the summaries are updated.
     """
 
     # What `find` and `put` use. A store has more attributes than Python finds quickly without slots.
@@ -150,10 +156,10 @@ class Records:
         return record
 
     def put(self, slot: int, row_key: bytes, base: bytes | None, record: bytes) -> None:
-        """Sets the row's record in the memtable, and notes the change for the summaries. The record b"" removes the row.
+        """Sets the row's record in the memtable, and adds the change to the journal. The record b"" removes the row.
 
-        The caller has to log the record in the same turn. `base` is the checksum of the record that `find` has returned, or
-        None if that record could not be read.
+        The caller has to append the record to the commit log in the same iteration of the event loop. `base` is the checksum
+        of the replaced record, as `find` has returned it, or None if the replaced record could not be read.
         """
         # hot path
         table = self.tables[slot]
@@ -198,7 +204,7 @@ class Records:
         return list(map(self._summaries.remains.by_row.get, row_keys))
 
     def remove_many(self, slots: Sequence[int], row_keys: Sequence[bytes], present: Sequence[bytes]) -> None:
-        """Removes the rows, whose records are `present` now, by putting b"" into the memtable. They must be of one bucket."""
+        """Removes rows of one bucket by putting b"" into the memtable. `present` has the current record of each row."""
         # hot path
         tables = self.tables
         nothing = [b""] * len(row_keys)
@@ -212,11 +218,12 @@ class Records:
     def replace_many(
         self, slots: Sequence[int], row_keys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:
-        """Puts incoming records into the memtable where they need no merge. Returns the indexes of the other records, which
-        the caller has to merge.
+        """Puts records from another node into the memtable where they need no merge. Returns the indexes of the other
+        records, which the caller has to merge.
 
-        Each base is the checksum of the state from which its record was made. A record is put if its base matches the row's
-        present record, or if the row has no record. A delta that was made from the present state is applied.
+        `bases` has, for each record, the checksum of the earlier record from which it was made. A record is put if the row's
+        present record has that checksum. Most whole records are also put if the row is absent. A delta is applied if it was
+        made from the row's present record.
         """
         # hot path: `find` and `put` for a frame, in one loop.
         tables = self.tables
@@ -251,10 +258,10 @@ class Records:
     def _note_written(
         self, slots: Iterable[int], row_keys: Iterable[bytes], before: Iterable[bytes], records: Iterable[bytes]
     ) -> None:
-        """Appends writes to the journal from which the summaries are updated later.
+        """Appends writes to the journal, from which the summaries are updated later.
 
-        It skips the rows in `Summaries.aside`, whose writes will be counted together as one change. So the intermediate
-        states of a row that is written often are freed at once, instead of waiting in the journal.
+        It skips the rows in `Summaries.aside`. These rows are written often, and the summaries will count all their writes as
+        one change. Their intermediate records are thus freed at once, instead of waiting in the journal.
         """
         # hot path
         if self._aside:
@@ -273,10 +280,11 @@ class Records:
     def _change(
         self, slot: int, row_key: bytes, listed: bytes, base: bytes, record: bytes
     ) -> tuple[bytes, bytes] | None:
-        """Returns a row's records (before, after) for an incoming record whose base does not match the memtable.
+        """Returns the records (before, after) that a row has if it takes `record` from another node. Returns None if the
+        caller has to merge `record`, because it can be neither taken as it is nor applied as a delta.
 
-        `listed` is the memtable's record, or _UNLISTED if the row may be in an older layer. Returns None if the incoming
-        record can be neither taken as it is nor applied as a delta, so that the caller has to merge it.
+        `base` has the checksum of the record from which `record` was made. `listed` is the memtable's record, which does not
+        match `base`. It is _UNLISTED if the memtable lacks the row, but the cache or the disk may have it.
         """
         # hot path
         found = self._find_older(slot, row_key) if listed is _UNLISTED else listed
@@ -314,8 +322,8 @@ class Records:
         """Begins to list about `limit` keys of a bucket with start <= position < end. Returns False if too many walks are
         waiting.
 
-        `then` gets the ascending (position, key) pairs, or None after a failed read, and the position below which they are
-        complete.
+        `then` gets two arguments. The first is the ascending (position, key) pairs, or None after a failed read. The second
+        is the position below which the list is complete.
         """
 
         def listed(rows: list[tuple[int, bytes]] | None, upto: int) -> None:
@@ -325,17 +333,21 @@ class Records:
 
     @property
     def tree(self) -> MerkleTree:
-        """Returns the Merkle tree of the store. It lacks the latest writes until `fold` has added them (R5)."""
+        """Returns the Merkle tree of the store. The tree lacks the writes in the journal until `fold` is called (R5)."""
         return self._summaries.tree
 
     @property
     def mended(self) -> int:
-        """Returns how many Merkle leaves and summaries of slots were found wrong and corrected since the start."""
+        """Returns how many errors in the summaries were corrected since the store opened, by Merkle leaf or by bucket and
+        slot.
+        """
         return self._summaries.mended
 
     def counts_by_slot(self, bucket: bytes) -> tuple[Mapping[int, int], dict[int, int]]:
-        """Returns two mappings by slot for a bucket: its counts of records, keys and bytes, packed into one number
-        (counts.py), and how many of the counted keys are known to have expired.
+        """Returns two mappings that describe a bucket, each by slot.
+
+        The first has the slot's numbers of records, keys and bytes, as bit fields of one integer (counts.py). The second has
+        how many of the counted keys are known to have expired.
         """
         summary = self._summaries.buckets.get(bucket)
         return summary.counts if summary else {}, self._summaries.expired.by_slot(bucket)
@@ -380,11 +392,11 @@ class Records:
         accepts: Callable[[bytes], bool],
         then: DigestsCallback,
     ) -> bool:
-        """Begins to search about `limit` rows with start <= position < end, in the `wanted` slots, for records that
-        `accepts`.
-
-        `then` gets their (row key, checksum) pairs, and the position that the search has reached. Returns False if too many
+        """Begins to search about `limit` rows with start <= position < end, in the `wanted` slots. Returns False if too many
         walks are waiting.
+
+        `then` gets the (row key, checksum) pair of each record for which `accepts` is true, and the position that the search
+        has reached.
         """
         return self._search(self._summaries.live, start, end, limit, wanted, checksum_if(accepts), then)
 
@@ -401,10 +413,10 @@ class Records:
         return self._walks.rows(self._summaries.live, start, end, limit, wanted, partial(page.end, then), page=page)
 
     def read_rows(self, slots: Sequence[int], start: bytes) -> Iterator[Run] | None:
-        """Returns an iterator over the records of these slots from the storage key `start` on, which a worker has to advance.
+        """Returns an iterator over the records of these slots, from the engine's key `start` on. A worker has to advance it.
 
-        If the slots have ingested rows that are not flushed, it requests their flush, and returns None. The caller then asks
-        again later. It also returns None while the rows of a dropped slot among them are being purged.
+        Returns None if the caller has to ask again later. That happens while one of the slots was dropped and its rows are
+        still being removed. It also happens if the slots have unflushed ingested rows; the method then requests a flush.
         """
         if self._dropped.slots and any(map(self._dropped.slots.__getitem__, slots)):
             return None
@@ -424,11 +436,11 @@ class Records:
         wanted: bytes = b"",
         matches: Matches | None = None,
     ) -> bool:
-        """Begins to apply `verdict` to about `limit` records of a bucket with start <= position < end.
+        """Begins to call the function `verdict` on about `limit` records of a bucket with start <= position < end. Returns
+        False if too many walks are waiting.
 
-        `then` gets the (row key, result) pairs whose result is not empty, and the position below which they are complete.
-        Slots that are not `wanted`, and keys for which `matches` is false, may be skipped. Returns False if too many walks
-        are waiting.
+        `then` gets a (row key, result) pair for each result that is not empty, and the position below which the list is
+        complete. The walk may skip slots that are not `wanted`, and keys for which `matches` is false.
         """
         wanted = wanted or self._summaries.occupied(bucket)
         # Without this limit, the walk would list memory far beyond the end of the engine's page.
@@ -471,7 +483,9 @@ class Records:
         self._memory_buckets[row_key[:BUCKET_BYTES]].spill(slot, row_key)
 
     def layers(self) -> list[list[dict[bytes, bytes]]]:
-        """Returns the memtable, followed by the frozen memtable while that is being flushed. Each has one table for each slot."""
+        """Returns the memtable, followed by the frozen memtable during a flush. Each is a list with a dictionary for each
+        slot.
+        """
         return [self.tables, self._frozen] if self._frozen else [self.tables]
 
     @property
@@ -538,9 +552,10 @@ class Records:
             self._rewrite(slot, row_key)
 
     def _rewrite(self, slot: int, row_key: bytes) -> bool:
-        """Copies a record from the cache or another older layer of memory into the memtable, so that it is flushed again.
+        """Copies a record that is in memory outside the memtable, as in the cache, into the memtable, so that it is flushed
+        again.
 
-        Returns False if the memtable already has the row, or if memory has no record of it.
+        Returns False if the memtable already has the row, or if memory has no record of the row.
         """
         if row_key in self.tables[slot] or not (record := self._find_older(slot, row_key)):
             return False
@@ -548,9 +563,8 @@ class Records:
         return True
 
     def _rewrite_range(self, lost: LostRange) -> Iterator[None]:
-        """Copies the cached records of a lost range of keys into the memtable, so that they are flushed again.
-
-        It yields after each short step.
+        """Copies the cached records of a key range that disk damage has destroyed into the memtable, so that a flush stores
+        them again. It yields now and then, so that the caller can pause.
         """
         count = 0
         for number, first in enumerate(lost.slots[:SHARDS]):
@@ -574,10 +588,11 @@ class Records:
         return self._find_older(slot, row_key) if record is None else record
 
     def _older_of(self, slot: int, row_key: bytes, base: bytes | None) -> bytes:
-        """Returns the record that a `put` replaces when the memtable lacks the row, or b"" if memory has none.
+        """Returns the record that a `put` replaces when the memtable lacks the row, or b"" if memory has no such record.
 
-        If the replaced record may be on disk only, the summaries cannot subtract it, so the slot's summary is marked for a
-        rebuild. That is not needed for hints, or if `base` is b"", which says that the row was absent.
+        The summaries cannot subtract a replaced record that is only on disk. So the method has the slot's summaries rebuilt
+        if the disk may have one. It skips the rebuild for hints, which are in no summary, and if `base` is b"", which means
+        that the row was absent.
         """
         record = self._find_older(slot, row_key)
         if record is None and base != b"" and not row_key.startswith(HINTS.prefix):  # hints are removed unread
@@ -585,7 +600,10 @@ class Records:
         return record or b""
 
     def _find_older(self, slot: int, row_key: bytes) -> bytes | None:
-        """Returns the row's record from the layers of memory below the memtable: b"" if it is surely absent, None if unknown."""
+        """Returns a row's record from the parts of memory other than the memtable, such as the frozen memtable and the cache.
+
+        Returns b"" if the row is surely absent, and None if memory cannot tell.
+        """
         if self._lost and storage_key(slot, row_key) in self._lost:
             return None
         if self._dropped.slots and self._dropped.has(slot, row_key):
@@ -610,7 +628,9 @@ class Records:
         return record
 
     def _evicted(self, row_key: bytes) -> None:
-        """Notes that memory no longer has all records of the row's slot, so that a miss there has to ask the engine."""
+        """Notes that memory no longer has all records of the row's slot. A key of that slot that memory lacks then has to be
+        looked up in the engine.
+        """
         prefix = row_key[:BUCKET_BYTES]
         if not (self._complete_count or self._complete_in) or (self._live is not None and prefix not in self._live):
             return

@@ -56,7 +56,8 @@ class SlotDrops:
     """Drops whole slots from one store without reading their rows. Only one drop runs at a time.
 
     A drop first *hides* the rows, so that they count as absent, and then *purges* them from the cache and the engine. A
-    *checkpoint* is a flush after which a job such as a backup reads the engine.
+    *checkpoint* is a flush after which a job such as a backup reads the engine. A slot's *summaries* are its Merkle hashes
+    and its counts of keys and bytes. The *scrub* is a slow background read that rebuilds summaries.
     """
 
     def __init__(
@@ -102,13 +103,16 @@ class SlotDrops:
         return self._request is not None and self._request.is_weighed
 
     def request(self, slots: Sequence[int], approve: DropApproval) -> None:
-        """Begins to drop the slots, or as many as one drop may have. `approve` later chooses among them (`Store.drop_slots`)."""
+        """Begins to drop the first SLOTS_MAX of these slots, or fewer if they are large.
+
+        Just before the drop, `approve` gets the slots that can be dropped, and returns those that are to be dropped.
+        """
         assert not self.is_active
         self._request = _Request(approve)
         self._steps = self._weigh(self._request, slots[:SLOTS_MAX])
 
     def step(self) -> bool:
-        """Does a short step of the present drop. Returns whether more steps have to run before the next flush.
+        """Does a little work on the present drop. Returns whether it has to be called again before the next flush begins.
 
         Call it only while no flush is under way.
         """
@@ -129,8 +133,8 @@ class SlotDrops:
     def holds_flush(self, is_checkpoint: bool, staged: Collection[int]) -> bool:
         """Returns whether the next flush has to wait until the hidden rows of dropped slots are purged.
 
-        A checkpoint always waits. Another flush waits if it would write to a dropped slot, from the memtable or as one of the
-        `staged` slots, which have rows outside the memtable.
+        While rows are hidden, a checkpoint always waits. Another flush waits if it would write to a dropped slot. `staged`
+        has the slots for which the flush writes rows that are not in the memtable.
         """
         slots = self._dropped.slots
         if not slots:
@@ -140,12 +144,12 @@ class SlotDrops:
         return bool(self._slots_with_rows(compress(range(ALL_SLOTS), slots), self._dropped.ranges))
 
     def begin_flush(self, is_checkpoint: bool, staged: Collection[int]) -> None:
-        """Carries out the waiting drop as a flush begins: asks for approval, hides the rows of the slots, and begins their
+        """Carries out the requested drop as a flush begins: asks for approval, hides the rows of the slots, and begins their
         purge.
 
-        If the memtable has rows of these slots, the drop waits for one flush, and then leaves such slots out. It also leaves
-        out the `staged` slots, which have rows outside the memtable. No drop happens at a checkpoint. The summaries must be
-        up to date with all rows.
+        If the memtable has rows of the requested slots, the drop is postponed once, to the next flush. It then leaves out the
+        slots that still have rows in the memtable. It also leaves out the slots in `staged`, which have unfinished writes
+        outside the memtable. No drop happens at a checkpoint. The summaries must be up to date with all rows.
         """
         request = self._request
         if request is None or not request.is_weighed or is_checkpoint:
@@ -179,9 +183,9 @@ class SlotDrops:
         self._reclaiming_bytes = 0 if self._purge is not None else self._dropped.unreclaimed_bytes
 
     def end_reclaiming(self, has_succeeded: bool) -> bool:
-        """Notes the end of a rewrite of the engine's files.
+        """Notes that a rewrite of the engine's files has ended. Returns whether the rewrite has freed space of dropped slots.
 
-        Returns whether it has freed space of dropped slots, which a flush then has to record.
+        If so, the caller has to flush, because a flush stores how much of that space is still in use.
         """
         size_bytes = self._reclaiming_bytes * has_succeeded
         self._reclaiming_bytes = 0
@@ -193,8 +197,8 @@ class SlotDrops:
     def _weigh(self, request: _Request, slots: Sequence[int]) -> Iterator[None]:
         """Stores the size in bytes of each of the slots in `request.sizes`, and yields after each slot.
 
-        Once these slots have BTREE_BYTES_MAX of rows in the B-tree, it stops, and the remaining slots are left out of this
-        drop.
+        It stops once the measured slots have BTREE_BYTES_MAX of rows in the B-tree engine, which deletes slowly. This drop
+        then leaves out the remaining slots.
         """
         btree_bytes = 0
         for slot in slots:
@@ -210,10 +214,11 @@ class SlotDrops:
         request.is_weighed = True
 
     def _hashed_ranges(self) -> Ranges:
-        """Returns the ranges of bucket prefixes that a drop covers: those whose rows are obsolete or in the Merkle tree.
+        """Returns the ranges of bucket prefixes whose rows a drop removes. They cover the buckets in the Merkle tree, and the
+        buckets that were emptied or dropped.
 
-        Hints, `memory` buckets and buckets that the node does not know yet are left out. The ranges are wide, so that a slot
-        needs few range tombstones.
+        They leave out hints, buckets that are in-memory caches, and buckets that the node does not know yet. The ranges are
+        wide, so that a slot needs few range tombstones.
         """
         summaries = self._summaries
         future = [
@@ -222,7 +227,7 @@ class SlotDrops:
         return without([(bytes(BUCKET_BYTES), HINTS.prefix)], [*future, *filter(is_memory_row, summaries.live)])
 
     def _slots_with_rows(self, slots: Iterator[int], ranges: Ranges) -> set[int]:
-        """Returns those of the slots in which the memtable has a row of the ranges."""
+        """Returns those of the slots in which the memtable has a row whose bucket prefix is in `ranges`."""
         tables = self._memtable()
         is_in_ranges = void_test(ranges)
         return {slot for slot in slots if tables[slot] and any(map(is_in_ranges, tables[slot]))}
@@ -256,8 +261,9 @@ class SlotDrops:
         )
 
     def _forget_notes(self) -> Iterator[None]:
-        """Makes the store forget what it remembers in memory of the deleted and expired records among the hidden rows. It
-        yields after each short step.
+        """Removes the hidden rows from the store's cache of deleted and expired records, and from its list of expired keys.
+
+        It yields now and then, so that the caller can pause.
         """
         remains = self._summaries.remains
         has = self._dropped.has
@@ -270,9 +276,11 @@ class SlotDrops:
         yield from self._summaries.expired.clear_rows(has)
 
     def _empty_summaries(self, slots: Sequence[int]) -> Iterator[None]:
-        """Sets the summaries of the dropped slots to empty, in short steps, so that the scrub need not rebuild them.
+        """Sets the summaries of the dropped slots to empty, so that the scrub need not rebuild them. It yields after each
+        slot.
 
-        A slot that was written since the drop is left to the scrub. No further flush begins before these steps have ended.
+        It leaves a slot to the scrub if the slot was written since the drop, or if the engine has lost rows to damage. No
+        further flush begins before this generator has ended.
         """
         yield from self._forget_notes()
         summaries = self._summaries

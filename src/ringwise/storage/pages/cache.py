@@ -13,7 +13,9 @@ ENTRY_BYTES = 400  # what CPython spends on a page without entries, and on its k
 
 
 class PageCache:
-    """An LRU cache that maps storage keys to the decoded pages of large collections."""
+    """An LRU cache of decoded pages, by their keys in the storage engine. A *page* is a separately stored part of a large
+    collection.
+    """
 
     def __init__(self) -> None:
         self.bytes = self.bytes_max = 0
@@ -31,7 +33,10 @@ class PageCache:
         return entry[0]
 
     def insert(self, key: bytes, page: Page) -> None:
-        """Caches a page, and evicts others if the cache is too large. The newest page always stays: a command reads it often."""
+        """Caches a page, and evicts others if the cache is too large.
+
+        The new page stays even if it alone exceeds the limit, because the running command may read it many times.
+        """
         pages = self._pages
         with self._lock:
             if key not in pages:
@@ -61,7 +66,7 @@ class PageCache:
                 self.bytes -= self._pages.pop(key, (None, 0))[1]
 
     def drop(self, is_void: Callable[[bytes], bool]) -> Iterator[None]:
-        """Removes the pages whose storage keys `is_void` accepts, and yields after each short step."""
+        """Removes the pages for whose keys `is_void` returns true. It yields now and then, so that the caller can pause."""
         with self._lock:
             keys = list(self._pages)
         for at in range(0, len(keys), DROPPED_AT_ONCE):

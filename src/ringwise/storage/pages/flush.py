@@ -37,7 +37,8 @@ class PageFlush:
     """Turns the large collections of one flush into rows, and deletes the pages that nobody needs any more.
 
     A large collection is stored as trees of *pages*, each of which is a row, and a *head*, which is the row of its key and
-    leads to the pages. A flush that is tried again writes the same rows.
+    leads to the pages. The *free list* has the stored pages to which no head leads; they are deleted once nobody can read
+    them. A record is *lost* if one of its pages is damaged. A flush that is tried again writes the same rows.
     """
 
     def __init__(
@@ -53,11 +54,11 @@ class PageFlush:
         may_page: bool,
         on_stored: Callable[[int, bytes], None],
     ) -> None:
-        """Sets up the flush of the large collections in the frozen `tables`.
+        """Sets up the flush of the large collections in `tables`, the frozen memtable.
 
-        `paged` has the slot of each row key whose record has pages, or replaces a record that had some. `damaged` has the
-        slot of each row key whose record was lost with a page, even if it is replaced by now. `on_stored` is called with the
-        slot and the row key of each collection whose pages are stored.
+        `paged` and `damaged` map row keys to their slots. `paged` has each row whose record has pages, or replaces a record
+        that had some. `damaged` has each row whose record was lost, even if a new record has replaced it. `on_stored` is
+        called with the slot and the row key of each collection whose pages are stored.
         """
         self._on_stored = on_stored
         self._tables = tables
@@ -74,7 +75,8 @@ class PageFlush:
         self.lost: list[tuple[int, bytes]] = []  # (slot, row key) of the records that have needed a damaged page
 
     def add_ingested(self, pages: Iterable[IngestedPages]) -> None:
-        """Puts pages that this flush writes with the ingested rows on the free list, because no head names them yet.
+        """Puts pages that another node has sent in bulk on the free list. This flush writes them, but no head leads to them
+        yet.
 
         The flush that stores their head takes them off the list.
         """
@@ -102,11 +104,12 @@ class PageFlush:
         writer.free_pages(was_lost=writer.record is LOST or row_key in self._damaged)
 
     def prepare_small_changes(self) -> Iterator[None]:
-        """Computes the rows of the collections with small changes on the event loop, and yields after each collection.
+        """Computes the heads and pages of the collections that have changed little, and yields after each collection.
 
-        It leaves large changes, and those that need the disk, to `prepare`. A worker would compute without pauses, and the
-        loop would have to win the interpreter lock back after each system call. Raises ReadFailed and PageUnreadable.
+        It runs on the event loop, and leaves large changes, and those that need the disk, to `prepare`. Raises ReadFailed and
+        PageUnreadable.
         """
+        # A worker would compute without pauses, and the loop would have to win the interpreter lock back after each system call.
         for row_key, slot in () if self._reader.unfinished else self._unprepared.copy().items():
             if self._is_small_change(row_key, slot):
                 with suppress(PageCold):  # B4: the worker reads that page.
@@ -125,9 +128,10 @@ class PageFlush:
         return stored.key == key and stored.is_stored_head and memory_size_of(record) <= PREPARED_ON_LOOP
 
     def prepare(self) -> None:
-        """Computes the heads and pages of all remaining collections, and the pages of those that are still being built.
+        """Computes the heads and pages of the collections that `prepare_small_changes` has left.
 
-        It runs in a worker. Raises ReadFailed and PageUnreadable.
+        It also computes the pages of the collections that are still being built, and so get no head yet. It runs in a worker.
+        Raises ReadFailed and PageUnreadable.
         """
         self._free_list.reserve(filter(is_page, self._reader.unfinished))
         while self._unprepared:
@@ -147,15 +151,20 @@ class PageFlush:
         return key in self._writers
 
     def row_of(self, key: bytes, record: bytes) -> bytes:
-        """Returns the bytes that the engine stores for a decoded record: its prepared row, or else the whole record as one
-        row.
+        """Returns the bytes that the engine stores under `key` for a decoded record.
+
+        These are the bytes that `prepare` or `prepare_small_changes` has computed, if any, and otherwise the whole encoded
+        record.
         """
         if key in self._writers:
             return self._writers[key][2].row
         return as_one_row(record, self._may_have_pages(key) and snapshot_in(record) is None)
 
     def merged_with(self, runs: Iterator[Pairs]) -> Iterator[Pairs]:
-        """Yields the ascending runs of records, with this flush's rows of pages inserted in the order of the storage keys."""
+        """Merges the pages that this flush writes or deletes into `runs`, and yields the result.
+
+        Both `runs` and the result are short lists of (storage key, value), whose keys ascend from each list to the next.
+        """
         pages = self._page_rows()
         page = next(pages, None)
         for run in chain(runs, [None]):
@@ -172,7 +181,9 @@ class PageFlush:
                 yield run
 
     def _page_rows(self) -> Iterator[tuple[bytes, bytes]]:
-        """Returns this flush's further rows in ascending order: new pages, deletions of pages, and the heads of lost records."""
+        """Returns the new pages, the deletions of pages and the heads of lost records, as ascending (storage key, value)
+        pairs.
+        """
         deleted = merge(*[each.storage_keys() for each in self._free_list.deleted])  # a page may be there twice
         staged = [each.pages for each in self._staged if isinstance(each, StagingWriter)]
         new = chain.from_iterable(sorted(staged + [writer.pages for _, _, writer in self._writers.values()]))
@@ -187,10 +198,10 @@ class PageFlush:
         return self._free_list.rows()
 
     def commit(self) -> Iterator[None]:
-        """Updates memory after the engine has stored the flush, and yields after each short step.
+        """Updates memory after the engine has stored the flush. It yields now and then, so that the caller can pause.
 
-        It commits the free list, moves the written pages from the frozen memtable to the page cache, and calls back those who
-        have asked to stage pages.
+        It puts the new free list into effect, and moves the written pages from the frozen memtable to the page cache. Then it
+        runs the callback of each request to store the pages of a collection that is still being built.
         """
         self._free_list.commit()
         self._reader.unfinished = {}

@@ -44,16 +44,19 @@ class FreedPages:
 
 
 class FreeList:
-    """Lists the stored pages of large collections to which no stored head (a collection's root row) leads any more, or yet.
+    """Lists the stored pages that no stored head leads to. A *page* is a row with a part of a large collection, and a *head*
+    is the collection's root row.
 
-    A flush deletes these pages once no version of the collection in memory can read them.
+    A page is listed after a newer page has replaced it, or before its head is stored. A flush deletes a listed page once no
+    version of the collection in memory can read it.
     """
 
     def __init__(self, engine: Engine, replayed: Fork, now_ms: float) -> None:
         """Loads the list from the engine.
 
-        The collections that a start replays from the log may need any of the listed pages. These collections refer to the
-        object `replayed`, so the loaded pages are kept until Python frees that object, or KEPT_MS_MAX has passed.
+        The collections that the node replays from the commit log at its start may need any of the loaded pages. Each such
+        collection refers to the object `replayed`. So the pages are kept until Python frees `replayed`, or until KEPT_MS_MAX
+        has passed.
         """
         try:
             rows = engine.summaries(KEY, KEY + b"\0", 1)
@@ -63,8 +66,8 @@ class FreeList:
         self.freed = [FreedPages(name, PageSet(words), pin, now_ms) for _, row in rows for name, words in _decode(row)]
 
     def unused(self, now_ms: float) -> list[FreedPages]:
-        """Returns the entries whose pages may be deleted: no state in memory can read them, or they have waited for
-        KEPT_MS_MAX.
+        """Returns the list's entries whose pages may be deleted. Either no version of their collection in memory can read
+        these pages, or the pages have been listed for KEPT_MS_MAX.
         """
         return [each for each in self.freed if each.pin() is None or now_ms >= each.freed_ms + KEPT_MS_MAX]
 
@@ -73,14 +76,16 @@ class FreeList:
         return sum(len(each.numbers) for each in self.unused(now_ms)) * PAGE_BYTES
 
     def staged_slots(self) -> set[int]:
-        """Returns the slots that have stored pages of a collection that is still being built, or whose head is only in the
-        log.
+        """Returns the slots with listed pages that may yet get a stored head. Such pages belong to a collection that is still
+        being built, or to one that was replayed from the commit log.
         """
         return {int.from_bytes(each.prefix[:2]) for each in self.freed if isinstance(each.pin(), Fork)}
 
     def rows_for(self, freed: Collection[FreedPages]) -> Pairs:
-        """Returns the rows with which a flush stores `freed` as the new list: one row, its deletion, or none if both are
-        empty.
+        """Returns the (key, value) pairs that a flush writes to replace the stored list by `freed`.
+
+        The whole list is one pair. If `freed` is empty, the result deletes the stored list, or is empty if the present list
+        is empty, too.
         """
         if not freed:
             return [(KEY, b"")] if self.freed else []
@@ -90,7 +95,9 @@ class FreeList:
 class NextFreeList:
     """The free list as it will be after one flush. `commit` makes it the present list.
 
-    A `prefix` is the beginning of the storage keys that all pages of one generation of a collection share.
+    A large collection is stored as numbered rows, its *pages*, and a root row, its *head*. The *free list* has the stored
+    pages to which no stored head leads. A flush deletes them once nobody can read them, or after a time limit. A `prefix` is
+    the common beginning of the storage keys of one collection's pages.
     """
 
     def __init__(self, present: FreeList, now_ms: float) -> None:
@@ -107,7 +114,9 @@ class NextFreeList:
                 self._kept[each.prefix].append(each)
 
     def end_of(self, prefix: bytes) -> int:
-        """Returns a page number that is greater than all numbers with this prefix on the free list and in this flush."""
+        """Returns a page number above those of all pages with this prefix that are on the free list, or that this flush
+        writes.
+        """
         return self._ends[prefix]
 
     def reserve(self, storage_keys: Iterable[bytes]) -> None:
@@ -133,9 +142,11 @@ class NextFreeList:
             each.freed_ms = self._now_ms
 
     def take(self, numbers: PageSet, snapshot: StoredSnapshot) -> None:
-        """Takes pages off the free list, because the stored head of `snapshot` now names them.
+        """Takes the pages with these numbers off the free list, because `snapshot`, a newly stored version of their
+        collection, uses them.
 
-        Each state in memory that could read them so far now keeps `snapshot` alive, so the pages are not deleted under it.
+        Older versions in memory may still read these pages. Each such version gets a reference to `snapshot`, because the
+        pages of a snapshot are not deleted while the snapshot is referenced.
         """
         for each in self._kept.pop(snapshot.prefix):
             if (pin := each.pin()) is not None:

@@ -21,7 +21,10 @@ from ringwise.storage.summaries.summaries import Summaries, Tables
 
 
 class LostCollections:
-    """Turns the collections that need a damaged page into lost records, which other owners then replace."""
+    """Declares a large collection *lost* if one of its *pages*, the rows in which it is stored, is damaged.
+
+    A lost record counts as damaged, so that the other replicas send their copies to replace it.
+    """
 
     def __init__(
         self,
@@ -41,9 +44,11 @@ class LostCollections:
         self._on_lost = on_lost
 
     def judge_faults(self) -> None:
-        """Handles the failed page reads since the last call: a record that needs a damaged page is declared lost.
+        """Handles the page reads that have failed since the last call. It declares each record lost that needs a damaged
+        page.
 
-        After an I/O error, or if the present record no longer needs the page, only the summary of the slot is rebuilt.
+        If a read has failed with an I/O error, or if the present record no longer needs the page, nothing is lost. The method
+        then only requests a rebuild of the slot's Merkle hashes and counts.
         """
         faults = self._reader.faults
         while faults:
@@ -66,9 +71,10 @@ class LostCollections:
         self._on_lost(slot, row_key)
 
     def freeze(self, tables: Tables) -> dict[bytes, int]:
-        """Returns the slot of each lost record by row key, for the flush of `tables` that begins now.
+        """Returns the slot of each lost record by row key, for the flush that begins now. `tables` is the memtable of that
+        flush.
 
-        A record stops counting as lost if the tables have its replacement, or if its bucket was emptied.
+        After this call, a record no longer counts as lost if `tables` has its replacement, or if its bucket was emptied.
         """
         slots = {}
         for key in sorted(self._reader.lost):
@@ -90,9 +96,10 @@ class LostCollections:
 
 
 def _since(snapshot: Snapshot, page: Reference | None = None) -> Iterator[Snapshot]:
-    """Yields a stored state of a collection, and then the states that later flushes have made from it, oldest first.
+    """Yields `snapshot`, a stored version of a large collection, and then the versions that later flushes have made from it.
 
-    If `page` is given, it stops before the first state that no longer has this page.
+    `page` may refer to one stored part of the collection. The function then stops before the first version that lacks this
+    part.
     """
     yield snapshot
     while (flushed := snapshot.flushed) is not None and (page is None or page not in flushed.freed):

@@ -10,7 +10,10 @@ WORD_BITS = 64
 
 
 class PageSet:
-    """A set of page numbers, as a sparse bitmap. A page is given as the bytes of its number, or as a reference to it."""
+    """A set of page numbers, as a sparse bitmap. A *page* is a separately stored part of a large collection.
+
+    A page is given as bytes that begin with its number.
+    """
 
     __slots__ = ("words",)
 

@@ -70,7 +70,10 @@ class Fork:
 
 
 class StoredSnapshot(Snapshot):
-    """One stored state of a large collection. It loads the pages below that state's head."""
+    """One stored version of a large collection, which loads its pages.
+
+    The collection is stored as trees. Their roots are in the row of its key, and each other node is a separate row, a *page*.
+    """
 
     __slots__ = ("fork", "generation", "key", "later", "prefix", "reader", "roots")
 
@@ -111,8 +114,8 @@ class StoredSnapshot(Snapshot):
     def load_to_change(self, reference: Reference) -> Page:
         """Returns a page that the caller is about to copy and change.
 
-        The copy will replace the page, so a page that can be read at once is not cached. But a page that needs the disk is
-        cached, because the change may run again after that wait.
+        A page that can be read without waiting is not cached, because the copy will replace it. A page that has to wait for
+        the disk is cached, because the caller may start over after the wait, and then needs the page again.
         """
         # hot path
         key = self.prefix + reference[:NUMBER_BYTES]
@@ -141,8 +144,8 @@ class StoredSnapshot(Snapshot):
     def load_once(self, references: Sequence[Reference]) -> Iterator[Page]:
         """Yields the referenced pages in any order, without adding them to the cache. It skips the pages that cannot be read.
 
-        It reads many pages in one call of the engine, because a worker has to win back the interpreter lock after each call.
-        Raises PageCold if the caller may not wait for the disk.
+        It reads many pages in one call of the engine, because each call costs a worker thread a wait for the GIL. Raises
+        PageCold if the caller may not wait for the disk.
         """
         if references and not may_wait.get():
             raise PageCold(partial(self.load, references[0]))
@@ -226,10 +229,10 @@ class PageReader:
         self._threads_in_turn: set[int] = set()
 
     def in_turn(self, job: Callable[[], T]) -> T:
-        """Runs the job under a lock, and returns its result. So only one such job computes at a time.
+        """Runs the job under a lock, so that only one such job computes at a time. Returns the job's result.
 
-        Each further thread that computes would take a share of the interpreter from the event loop. The job gives up the lock
-        while it reads a page from the disk.
+        Several computing threads would leave the event loop too small a share of the GIL. The job releases the lock while it
+        reads a page from the disk.
         """
         with self._computing:
             self._threads_in_turn.add(get_ident())
@@ -239,10 +242,10 @@ class PageReader:
                 self._threads_in_turn.remove(get_ident())
 
     def opened(self, key: bytes, stored: bytes) -> bytes:
-        """Returns the record for a row of the engine. The intact head of a paged collection is decoded, and other rows stay
+        """Returns the record for `stored`, the engine's row under `key`. An intact head is decoded, and any other row stays
         bytes.
 
-        If the key's collection was lost with a damaged page, the result is LOST, which fails its checksum.
+        If the key's collection is known to have a damaged page, the result is LOST, a placeholder that fails its checksum.
         """
         # hot path
         if self.lost and key in self.lost:
@@ -268,9 +271,9 @@ class PageReader:
         return snapshot
 
     def row_now(self, key: bytes) -> bytes | None:
-        """Returns the engine's row for a storage key, or b"" if it is absent, provided that the read takes only microseconds.
+        """Returns the engine's row for a storage key if the read takes only microseconds. An absent row is b"".
 
-        Otherwise it returns None, as it does in any thread but that of the event loop.
+        Returns None if the read would take longer. In any thread but that of the event loop, the result is always None.
         """
         # hot path
         return self._engine.get_now(key) if key not in self.unfinished and get_ident() == self.loop_thread else None
@@ -288,9 +291,9 @@ class PageReader:
                 self._computing.acquire()
 
     def some_rows(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Returns the rows that one call of the engine gives for these keys, by key.
+        """Reads the rows of these keys in one call of the engine, and returns them by key.
 
-        Any key may be missing from the result, and all are if the read fails. The caller reads these with `row`.
+        The result may lack any key, and is empty if the read fails. The caller has to read the missing keys with `row`.
         """
         keys = [key for key in keys if key not in self.unfinished]
         try:
@@ -299,7 +302,7 @@ class PageReader:
             return {}
 
     def generations_in_use(self) -> set[bytes]:
-        """Returns the key prefix of the pages of each stored snapshot that is still alive in memory."""
+        """Returns, for each snapshot that is still referenced in memory, the prefix that the storage keys of its pages share."""
         with self._lock:
             return {each.prefix for each in (*self._snapshots.values(), *self._forks)}
 
@@ -309,11 +312,16 @@ def row_of_page(key: bytes, page: Page) -> bytes:
 
 
 def row_of_encoded(key: bytes, content: bytes) -> bytes:
-    """Returns what an engine stores for the content of a page."""
+    """Returns the row that stores one encoded part (*page*) of a large collection: a checksum of key and content, then the
+    content.
+    """
     return xxh3_64_digest(key + content) + content
 
 
 def snapshot_in(record: bytes) -> StoredSnapshot | None:
-    """Returns the snapshot that has the record's stored pages, or None if the record is no collection with stored pages."""
+    """Returns the `StoredSnapshot` through which a large collection loads its separately stored parts (*pages*).
+
+    Returns None if the record is not a collection with stored pages.
+    """
     state = collection_in(record)
     return state.rows.snapshot if state is not None and isinstance(state.rows.snapshot, StoredSnapshot) else None

@@ -30,9 +30,10 @@ class SlotSummary(NamedTuple):
 
     @classmethod
     def of(cls, row_key: bytes, terms: int, counts: int) -> SlotSummary:
-        """Returns the summary of one row, or of a change of it, from its hash (`terms`) and its packed counts.
+        """Returns the summary of one row, or of one change of a row.
 
-        A row of a `memory` bucket gets no hash.
+        `terms` is the row's Merkle hash, or for a change the XOR of the old and the new hash. `counts` has the numbers of
+        records, keys and bytes as bit fields of one integer. The hash is ignored for a bucket that is an in-memory cache.
         """
         terms = 0 if is_memory_row(row_key) else terms
         return cls(terms << 64 * leaf_of(0, key_of(row_key)), terms, counts)
@@ -45,9 +46,10 @@ class SlotSummary(NamedTuple):
 
 
 class BucketSummary(BucketTree):
-    """The Merkle tree and the counts of one bucket, with one entry for each slot in use. It tracks what a flush has to store.
+    """The Merkle tree of one bucket, and its counts of records, keys and bytes. It tracks what a flush has to store.
 
-    A flush reads the entries in place. So each change begins with `open`, which copies the entry if the flush needs it.
+    Each slot in use has one *entry* with its hashes and counts, which are the slot's *summary*. A flush reads the entries in
+    place. So each change begins with `open`, which copies the entry if the flush needs it.
     """
 
     def __init__(self) -> None:
@@ -98,7 +100,7 @@ class BucketSummary(BucketTree):
         return SlotSummary(self.packed_leaves(slot), self.root_hashes[entry], self.packed_counts[entry])
 
     def load(self, slot: int, summary: SlotSummary) -> None:
-        """Sets the summary of a slot, without making it due for a flush."""
+        """Sets the summary of a slot, but does not mark the slot as changed, so the next flush need not store it."""
         self.set_hashes(entry := self.entry_of(slot), summary.leaves, summary.root)
         self.count(entry, summary.counts - self.packed_counts[entry])
 
@@ -116,9 +118,9 @@ class BucketSummary(BucketTree):
         self._stale.update(self.entries)
 
     def end(self) -> None:
-        """Empties the summary for good, because the bucket was emptied or dropped. The next flush removes its stored rows.
+        """Discards all entries for good, because the bucket was emptied or dropped.
 
-        A flush that is under way keeps the old entries.
+        The next flush deletes the stored summaries. A flush that is under way still sees the old entries.
         """
         self.rewrite()
         super().__init__()
@@ -141,7 +143,11 @@ class BucketSummary(BucketTree):
 
 
 class FrozenBucket:
-    """Shows some slots of a bucket as they were when a flush began. Their entries are copied on write."""
+    """Shows some slots of a bucket as they were when a flush began.
+
+    Each slot has an *entry* with its Merkle hashes and its counts. The entries are shared with the live bucket, and copied on
+    write.
+    """
 
     def __init__(self, bucket: BucketSummary, slots: Collection[int]) -> None:
         self.slots = slots
@@ -160,9 +166,10 @@ class FrozenBucket:
             self._kept[slot] = self._numbers[entry], hashes and hashes[:], self._roots[entry], self._counts[entry]
 
     def to_flush(self, slot: int) -> tuple[bytes, int, int]:
-        """Returns the encoded leaves, the root hash and the packed counts that a slot had when the flush began.
+        """Returns the encoded Merkle leaves, the root hash and the counts that a slot had when the flush began.
 
-        If the slot is empty and unchanged since, its entry is freed for other slots.
+        The counts are the numbers of records, keys and bytes, as bit fields of one integer. If the slot was empty and has not
+        changed since, the method frees its entry for other slots.
         """
         # hot path
         if slot in self._kept:

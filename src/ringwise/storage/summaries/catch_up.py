@@ -45,8 +45,10 @@ class _Result(NamedTuple):
 
 
 class ReplayedRows:
-    """Updates the stored summaries (Merkle trees, counts and expiry index) for the rows that a start has replayed from the
-    log, while the node already serves.
+    """Updates the *summaries* (Merkle trees, counts and expiry index) for the rows that the node has replayed from the commit
+    log at its start. The node already serves clients meanwhile.
+
+    The *stored* summaries are those of the last flush. The *scrub* is a slow background read that rebuilds summaries.
     """
 
     def __init__(
@@ -54,8 +56,8 @@ class ReplayedRows:
     ) -> None:
         """Queues the `replayed` rows, and marks the summaries of their slots as not ready.
 
-        `unfinished` has, by row key, the records on which the stored summaries are based although the engine may not return
-        them, as after a crash in the middle of a flush (S6).
+        After a crash in the middle of a flush, the stored summaries may count records that the engine does not return (S6).
+        `unfinished` has these records by row key.
         """
         self._summaries = summaries
         self._engine = engine
@@ -145,8 +147,9 @@ class ReplayedRows:
         return result
 
     def _stored(self, rows: list[tuple[int, bytes]]) -> Iterator[bytes | None]:
-        """Returns the record that the stored summaries count for each row: b"" if there is none, and None if it cannot be
-        read.
+        """Returns, for each (slot, row key), the record that the stored summaries include.
+
+        The record is b"" if the row was absent, and None if it cannot be read.
         """
         stored: Iterator[bytes | None] = repeat(b"")
         if not self._is_empty:

@@ -60,8 +60,9 @@ class Verdict(Struct, gc=False):
 class DueRecords:
     """Finds the records that are due for tombstone collection, by the expiry index.
 
-    A record is *dead* if its key is deleted or expired. While a member is away, dead records cannot be collected, so their
-    entries are *parked* in a second index.
+    The *expiry index* has an *entry* for each row that has to be checked at some time. A record is *dead* if its key is
+    deleted or expired. While a member of the cluster is away, dead records cannot be collected, so their entries are *parked*
+    in a second index. A *verdict* is the result of checking one record.
     """
 
     def __init__(
@@ -75,10 +76,11 @@ class DueRecords:
         self._index = summaries.expiry_index  # The present question takes its entries from this one.
 
     def find(self, question: DueQuestion, then: DueCallback) -> None:
-        """Takes the next due entries from the expiry index, checks their records, and calls `then` with those to collect.
+        """Takes the next due entries from the expiry index, checks their records, and tells `then` which records to collect.
 
-        `then` gets the (row key, checksum) pairs, the number of entries taken, and the time of the next entry. Only one call
-        may be under way. After an outage, calls alternate between the entries that were parked during it and the others.
+        `then` gets the (row key, checksum) pairs of these records, the number of entries taken, and the due time of the next
+        entry. Only one call may be under way. Once all members are back, calls alternate between the parked entries and the
+        others.
         """
         expiry_index = self._summaries.expiry_index
         parked = self._summaries.parked
@@ -110,10 +112,10 @@ class DueRecords:
     def _judge_all(
         self, question: DueQuestion, row_keys: Sequence[bytes], then: Callable[[list[Verdict]], None]
     ) -> None:
-        """Reads the records of the rows, from memory or in a worker, and calls `then` with a `Verdict` on each record.
+        """Reads the records of the rows, from memory or in a worker, and calls `then` with a list of the verdicts on them.
 
-        The summaries must be up to date with these rows. It also caches a short form of each dead record, so that the later
-        stages of tombstone collection need not read it again.
+        It also caches each dead record without its long values, so that tombstone collection need not read the record again.
+        The caller has to bring the counts and the expiry index up to date with these rows first.
         """
         slots = list(map(slot_of_row, row_keys))
         known = self._summaries.remains
@@ -155,10 +157,11 @@ class DueRecords:
     def _read(
         self, question: DueQuestion, rows: list[tuple[int, bytes]], keys: list[bytes], collections: list[Found]
     ) -> tuple[list[Verdict], list[Found]]:
-        """Reads the `rows` from the engine in a worker, and judges them and the `collections`.
+        """Reads the `rows` from the engine, and checks their records and the already loaded `collections`. It runs in a
+        worker.
 
-        Returns the verdicts, and the short values that it has not judged. It leaves these to the event loop, with which it
-        would otherwise contend for the interpreter.
+        Returns the verdicts, and (slot, row key, record) for each short record that it has left unchecked. The event loop
+        checks these short records itself, because a worker that did so would contend with the loop for the GIL.
         """
         verdicts = []
         short = []
@@ -196,11 +199,11 @@ class DueRecords:
         return verdict
 
     def _note_expired(self, verdicts: list[Verdict], is_flushed: bool) -> list[tuple[bytes, int]]:
-        """Updates `ExpiredKeys`, which lets the counts leave out expired keys, from the verdicts on the records that have not
-        changed since they were read.
+        """Updates `ExpiredKeys`, the list of expired keys that DBSIZE and quotas subtract, from the verdicts.
 
-        `is_flushed` says that a flush has ended since the read, so that a record that is not in memory may have changed
-        unseen. Returns (row key, 0) for each expired key that has to be checked again for that reason.
+        It ignores the verdict on a record that has changed since it was read. `is_flushed` means that a flush has ended since
+        the read. A record that is not in memory may then have changed unseen, so its verdict is ignored, too. The result has
+        (row key, 0) for each such record that had expired; the caller has to check these records again.
         """
         summaries = self._summaries
         if not summaries.expired.count:

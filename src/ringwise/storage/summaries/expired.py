@@ -29,7 +29,11 @@ RUN_GROUPS = 16
 
 
 class ExpiredKeys:
-    """Keeps a note with the size of each expired key whose record is still stored, so that counts can leave the key out."""
+    """Lists the expired keys whose records are still stored, so that DBSIZE and quotas can subtract them.
+
+    Each listed key has a *note* with its slot, a hash of the key, and its size. The notes of a bucket are divided by hash
+    into *groups*. Each group is stored as one row of the engine.
+    """
 
     def __init__(self) -> None:
         self.count = 0
@@ -53,8 +57,9 @@ class ExpiredKeys:
         return self._by_bucket[prefix]
 
     def note(self, slot: int, row_key: bytes, size: int | None) -> None:
-        """Notes a row as expired with this size, or removes its note if `size` is None. No new note is added beyond
-        `count_max`.
+        """Adds or updates the note of an expired key, or removes the note if `size` is None.
+
+        It adds no note if there are `count_max` notes already.
         """
         hashed = xxh3_64_digest(row_key)
         prefix = row_key[:BUCKET_BYTES]
@@ -117,10 +122,10 @@ class ExpiredKeys:
         self._count(name[:BUCKET_BYTES], group, 1)
 
     def load_unsized(self, key: bytes, group: bytes) -> None:
-        """Loads a group of notes in the format of release 0.6.0, which has no sizes. The next flush stores it in the new
-        format.
+        """Loads a group of notes in the format of release 0.6.0, which has no sizes.
 
-        The notes get their sizes when their records are due again.
+        The next flush stores the group in the new format. A note has the size 0 until tombstone collection checks its record
+        again.
         """
         names = (group[at : at + NAME_BYTES] for at in range(0, len(group), NAME_BYTES))
         self.load(key, b"".join(each.ljust(NOTE_BYTES, b"\0") for each in names))
@@ -128,9 +133,9 @@ class ExpiredKeys:
         self._changed.add(key[len(KEYS) :])
 
     def freeze(self) -> Callable[[], Iterator[Pairs]]:
-        """Takes the groups of notes that have changed since the last flush, for the flush that begins now.
+        """Copies the groups that have changed since the last flush, for the flush that begins now.
 
-        Returns a function that yields their rows for the engine, as short lists of (key, value) in ascending order.
+        Returns a function that yields the rows of these groups, as short lists of (key, value) in ascending order.
         """
         rows = [(key, b"") for key in self._unsized]
         self._unsized = []

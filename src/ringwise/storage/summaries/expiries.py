@@ -37,7 +37,10 @@ _NONE = field_times.Expiries()
 
 
 class Expiries:
-    """Finds the keys and hash fields that have just expired, for key events. It exists only while such events are on."""
+    """Finds the keys and hash fields that have just expired, for keyspace notifications. It exists only while these are on.
+
+    It reads the *expiry index*, in which an *entry* names a key and the time at which to check that key.
+    """
 
     def __init__(self, summaries: Summaries, engine: Engine, worker: Worker, peek: Peek) -> None:
         self._summaries = summaries
@@ -60,11 +63,11 @@ class Expiries:
         self._buckets = buckets
 
     def note(self, row_key: bytes, due_before_ms: int, life: Lifetime) -> None:
-        """Makes sure that a key that was just written is checked when it or one of its fields expires, if its bucket has key
-        events.
+        """Makes sure that a key that was just written is checked when the key or one of its hash fields expires.
 
-        `life` is the new record's lifetime. `due_before_ms` is the time for which the replaced record was in the expiry
-        index. If that entry is still ahead, and comes no later than the key's expiry, the key needs no new entry.
+        It does nothing if the key's bucket has no notifications. `life` has the expiry times of the new record.
+        `due_before_ms` is the time of the replaced record's entry. If that time is still ahead, and is no later than the
+        key's expiry, the old entry serves for the key's expiry.
         """
         if row_key[:BUCKET_NUMBER_BYTES] not in self._buckets:
             return
@@ -84,9 +87,9 @@ class Expiries:
         return bool(self._is_reading or self._due or self._next_row is not None or self._summaries.unsettled)
 
     def find(self, until_ms: int, then: ExpiredCallback) -> None:
-        """Does one step of the search for keys and fields that have expired by `until_ms`.
+        """Continues the search for keys and fields that have expired by `until_ms`.
 
-        A step either reads entries of the expiry index, or checks a batch of their records and reports the expired ones to
+        A call either reads entries of the expiry index, or checks a batch of their records and reports the expired ones to
         `then`. So not every call leads to a call of `then`.
         """
         self._summaries.settle(2 * SETTLE_RUN)
@@ -132,7 +135,11 @@ class Expiries:
         self._next_row = next_row if rows else None
 
     def _read(self, row_keys: list[bytes], until_ms: int) -> dict[bytes, field_times.Expiries]:
-        """Reads the keys' records from the engine, in a worker. Returns each key's last and next expiry around `until_ms`."""
+        """Reads the keys' records from the engine, in a worker.
+
+        Returns, by row key, the last time up to `until_ms` at which the key or one of its fields has expired, and the next
+        such time.
+        """
         records = map(
             checked, read_each(self._engine, [storage_key(slot_of_row(row_key), row_key) for row_key in row_keys])
         )
@@ -141,9 +148,10 @@ class Expiries:
     def _judge(
         self, until_ms: int, then: ExpiredCallback, row_keys: list[bytes], on_disk: dict[bytes, field_times.Expiries]
     ) -> None:
-        """Calls `then` with those of the keys that have an expiry by `until_ms`, and schedules a check for each later expiry.
+        """Reports to `then` which of the keys have expired by `until_ms`, or have a field that has.
 
-        `on_disk` is what the worker has read. A record in memory overrides it, because that record is newer.
+        It also schedules a check for each key's next expiry. `on_disk` has the expiry times that `_read` has found in the
+        engine. A record in memory overrides them, because that record is newer.
         """
         expired = []
         for row_key, record in zip(row_keys, self._peek(list(map(slot_of_row, row_keys)), row_keys), strict=True):

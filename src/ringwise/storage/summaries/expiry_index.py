@@ -47,7 +47,9 @@ Page: TypeAlias = tuple[list[bytes], list[bytes], bytes | None]
 
 
 class FrozenExpiryIndex:
-    """The changes of the expiry index that one flush writes."""
+    """The changes that one flush writes to the *expiry index*, which lists keys by the time at which to check for their
+    expiry.
+    """
 
     def __init__(self, kind: bytes, entries: dict[int, dict[bytes, None]], taken: set[bytes]) -> None:
         self._kind = kind
@@ -56,9 +58,10 @@ class FrozenExpiryIndex:
         self._taken = taken  # keys of rows
 
     def runs(self) -> Iterator[Pairs]:
-        """Yields the new rows of the index, and the deletions of its used rows, in short ascending runs.
+        """Yields the index rows to write, as short lists of (key, value) in ascending order.
 
-        A new row overrides the deletion of a row with the same key.
+        They are the new rows, and a deletion for each row whose keys have been checked. A new row overrides the deletion of a
+        row with the same key.
         """
         run: dict[bytes, bytes] = {}
         for key, value in merge(((key, b"") for key in sorted(self._taken)), self._new_rows()):
@@ -78,11 +81,11 @@ class FrozenExpiryIndex:
 
 
 class KeyExpiryIndex:
-    """Indexes row keys by the second in which tombstone collection has to check them. Entries are in memory and in the
-    engine.
+    """Indexes row keys by the second in which tombstone collection has to check them, their *due time*.
 
-    While a member is away, the entries of deleted and expired records are *parked* in a second such index, which is read only
-    when all members are back.
+    An *entry* is one row key with its due time. New entries are in memory, and a flush stores them as *index rows* in the
+    engine. While a member of the cluster is away, the entries of deleted and expired records are *parked* in a second such
+    index, which is read only when all members are back.
     """
 
     def __init__(self, engine: Engine, worker: Worker, kind: bytes = DUE) -> None:
@@ -121,10 +124,11 @@ class KeyExpiryIndex:
         self.add(row_key, min(dead_ms, 1000 * (xxh3_64_digest(row_key)[0] % PARKED_SECONDS)))
 
     def needs_entry(self, life: Lifetime, before_ms: int) -> bool:
-        """Returns whether a write needs a new entry, given the new record's lifetime and the due time of the replaced record.
+        """Returns whether a write needs a new entry. `life` has the new record's expiry and due time, and `before_ms` is the
+        replaced record's due time.
 
-        It does if the due time moves earlier, if the record has to stay long after its key has expired, or if the old entry
-        may have been parked.
+        An entry is needed in three cases: the due time moves earlier; the new record has to stay long after its key expires;
+        or the old entry may have been parked.
         """
         return (
             life.due_ms < before_ms
@@ -152,8 +156,8 @@ class KeyExpiryIndex:
     def take(self, until_ms: int, limit: int, then: Callable[[list[bytes]], None]) -> None:
         """Calls `then` with about `limit` row keys that are due by `until_ms`, the earliest first.
 
-        A worker reads them if they are in the engine. Until `drop_taken` is called, a flush still stores the taken entries,
-        so a crash does not lose them.
+        A worker reads the entries if they are in the engine. Flushes keep the taken entries on the disk until `drop_taken` is
+        called, so a crash does not lose them.
         """
         self.now_ms = until_ms
         last = min(until_ms // 1000, self.kept_from - 1)
@@ -176,7 +180,10 @@ class KeyExpiryIndex:
         then(row_keys)
 
     def drop_taken(self) -> None:
-        """Removes the entries of the last `take` for good. The caller has to add those that it still needs in the same turn."""
+        """Removes the entries of the last `take` for good.
+
+        If the caller still needs some of them, it has to `add` these again in the same iteration of the event loop.
+        """
         self._taken.update(self._in_hand[1])
         self.unflushed += len(self._in_hand[1])
         self._in_hand = [], []
@@ -192,7 +199,9 @@ class KeyExpiryIndex:
         return self._frozen
 
     def flushed(self) -> None:
-        """Notes that a flush has stored the frozen entries, so that `take` looks for them in the engine from now on."""
+        """Notes that a flush has stored the entries that `freeze` gave to it. From now on, `take` looks for them in the
+        engine.
+        """
         if self._frozen is not None:
             self._first_flushed = min(self._first_flushed, self._frozen.first_second)
             self._frozen = None
@@ -204,9 +213,9 @@ class KeyExpiryIndex:
             self._next_key = min(self._next_key or first, first)
 
     def between(self, first: int, last: int) -> tuple[list[bytes], bytes]:
-        """Returns the row keys in memory that are due in the seconds `first` to `last`, without removing them.
+        """Returns the row keys of the entries in memory that are due in the seconds `first` to `last`. The entries stay.
 
-        The second result is the key from which `read` finds the engine's entries of these seconds.
+        The second result is the `start` with which `read` finds the engine's entries for these seconds.
         """
         row_keys: list[bytes] = []
         for entries in (self._frozen.entries if self._frozen else {}, self._entries):
@@ -216,11 +225,11 @@ class KeyExpiryIndex:
         return row_keys, _key_of(self._kind, first)
 
     def read(self, start: bytes, last: int, limit: int) -> Page:
-        """Reads about `limit` entries from the engine, from the key `start` up to the second `last`. It may wait for the
-        disk.
+        """Reads about `limit` entries from the engine, from the index row `start` up to the second `last`. It may wait for
+        the disk.
 
-        Returns the due row keys, the keys of the index rows that had them, and the key of the next index row, or None if
-        there is none.
+        Returns three things: the row keys of the entries, the keys of the index rows that were read, and the key of the next
+        index row. The last is None at the end of the index.
         """
         row_keys: list[bytes] = []
         keys: list[bytes] = []

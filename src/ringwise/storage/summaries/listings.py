@@ -69,7 +69,11 @@ class Listing:
 
 
 class Listings:
-    """Lists rows with the checksums of their records, for repair and the scrub. The listings run one at a time."""
+    """Lists rows with the checksums of their records, for anti-entropy repair and for the *scrub*, the background check of
+    all records. The listings run one at a time.
+
+    Rows are listed in the order of their *positions*. A position consists of a key's slot and hash.
+    """
 
     def __init__(
         self,
@@ -94,8 +98,9 @@ class Listings:
     def digests(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
         """Queues a listing of about `limit` rows with start <= position < end. Returns False instead if too many are waiting.
 
-        `then` gets the (row key, checksum) pairs, or None after a failure, and the position below which they are complete. If
-        `wanted` is empty, which means all slots, the listing also corrects the Merkle leaves in its range.
+        `then` gets the (row key, checksum) pairs, or None after a failure, and the position below which the list is complete.
+        `wanted` has a byte for each slot, which is 1 if the slot is to be listed; b"" means all slots. A listing of all slots
+        may also correct wrong Merkle leaves in its range.
         """
         if len(self._waiting) >= LISTINGS_MAX:
             return False
@@ -103,17 +108,19 @@ class Listings:
         return True
 
     def part_hashes(self, start: int, end: int, part_bits: int, limit: int, then: HashesCallback) -> bool:
-        """Begins to compute a Merkle hash for each run of 2 ** `part_bits` positions from `start` to `end`, within one slot.
+        """Begins to compute a Merkle hash for each equal part of the range from `start` to `end`, which lies in one slot.
 
-        `then` gets the hashes of the first parts, as far as about `limit` rows reach. Returns False if too many walks are
-        waiting.
+        Each part has 2 ** `part_bits` positions. The method reads about `limit` rows, and `then` gets the hashes of the parts
+        that these rows cover completely. Returns False if too many reads of ranges are waiting.
         """
         live = {prefix for prefix in self._summaries.live if not is_memory_row(prefix)}
         page = PartHashes(start, end, part_bits)
         return self._walks.rows(live, start, end, limit, b"", partial(page.answer, then), page=page)
 
     def records_in(self, slot: int) -> int:
-        """Returns how many records the summaries count in a slot, over all buckets that are in the Merkle tree."""
+        """Returns the number of records in a slot, over all buckets in the Merkle tree. It uses the store's counts, and reads
+        no row.
+        """
         buckets = map(self._summaries.buckets.__getitem__, self._summaries.tree.buckets)
         return counts.unpack(sum(each.counts[slot] for each in buckets if slot in each.entries)).records
 
@@ -191,9 +198,10 @@ class Listings:
         self._end(listing, [entry for entry in entries if entry.digest])
 
     def _waits_for_pages(self, listing: Listing, record: bytes) -> bool:
-        """Returns whether the listing has to wait, because the record is a collection whose lifetime needs its pages (S10).
+        """Returns whether the listing has to wait for the disk to learn when a record expires (S10).
 
-        In that case a worker computes the lifetime, and the listing then begins again.
+        That can happen with a large collection that is only partly in memory, if the listing has to compute counts. A worker
+        then reads the missing parts, and the listing begins again.
         """
         if not listing.counted or type(record) is bytes or quick_lifetime(record) is not None:
             return False
@@ -223,8 +231,10 @@ class Listings:
         then([(entry.row_key, entry.digest) for entry in entries], upto)
 
     def _correct_leaves(self, numbers: range, entries: list[Entry]) -> None:
-        """Corrects the Merkle leaves with these numbers where they differ from `entries`, which must have all rows of the
-        leaves.
+        """Recomputes the Merkle leaves with these numbers from the listed rows in `entries`, and corrects the leaves that
+        differ.
+
+        `entries` must have all rows of these leaves.
         """
         summaries = self._summaries
         tree = self._summaries.tree
@@ -251,7 +261,11 @@ def _entry(slot: int, row_key: bytes, record: bytes, counted: bool) -> Entry:
 
 
 def _read(engine: Engine, rows: Sequence[tuple[int, bytes]], counted: bool) -> list[Entry]:
-    """Reads the rows' records from the engine, and returns their entries. A damaged record counts as one key, as most are."""
+    """Reads the record of each (slot, row key) from the engine, and returns an `Entry` with its checksum.
+
+    With `counted`, each entry also has the record's counts of keys and bytes, and the time of its next expiry check. A
+    damaged record is counted as one existing key, because most records are one.
+    """
     entries = []
     for (slot, row_key), record in zip(rows, read_each(engine, [storage_key(*row) for row in rows]), strict=True):
         entry = Entry(

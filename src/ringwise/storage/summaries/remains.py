@@ -30,9 +30,10 @@ ENTRIES_MAX = 150_000  # Python rebuilds a dictionary in one go
 
 
 def remains_of(slot: int, row_key: bytes, record: bytes, life: Lifetime, until_ms: int) -> Remains | None:
-    """Returns what tombstone collection needs to remember of a record that is dead by `until_ms`, without its long values.
+    """Returns what tombstone collection needs to remember of a deleted or expired record: the record without its long values,
+    and its share in the store's counts.
 
-    Returns None if the record is not dead by then, or belongs to a linearizable key or a large collection.
+    Returns None if the record still has a value at `until_ms`, or belongs to a linearizable key or a large collection.
     """
     # hot path
     if type(record) is not bytes or record[FORM_AT] not in (GENERAL, ROWS) or not is_dead(record, until_ms):
@@ -86,16 +87,16 @@ class KnownRemains:
             self._make_room()
 
     def take_gone(self, row_keys: Iterable[bytes]) -> set[bytes]:
-        """Returns those of the row keys that are known to be removed, and forgets them."""
+        """Returns those of the row keys that are cached as gone, and removes them from the cache."""
         taken = self.gone.intersection(row_keys)
         self.gone -= taken
         self._gone_bytes -= _gone_size(taken)
         return taken
 
     def strike_out(self, written: Sequence[bytes]) -> dict[bytes, Remains]:
-        """Forgets what is known of rows that were just written, and keeps the reads under way from caching their old records.
+        """Removes the rows that were just `written` from the cache. Returns the remains that these rows had, by row key.
 
-        Returns the remains that these rows had, by row key.
+        It also keeps the disk reads that are under way from caching the old records of these rows.
         """
         for unwritten in self.reading:
             unwritten.difference_update(written)

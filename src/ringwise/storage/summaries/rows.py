@@ -49,11 +49,16 @@ class Head(msgspec.Struct, array_like=True):
 
 
 class FrozenSummaries:
-    """The summaries as they were when a flush began. Make it when all rows are settled."""
+    """The *summaries* of a store (Merkle trees, counts and expiry index) as they were when a flush began.
+
+    Make it only when the summaries include all writes.
+    """
 
     def __init__(self, summaries: Summaries, head: Head) -> None:
-        """Freezes the changed summaries for a flush, and fills in the rest of `head`. It also removes the empty bucket
-        summaries.
+        """Freezes the changed summaries for a flush, and removes the summaries of empty buckets from `summaries`.
+
+        `head` is the header row that is stored with the summaries. The caller sets its log position and the progress of the
+        background check of records. This method computes the other fields, such as a checksum of the counts.
         """
         self._expiry_index = summaries.expiry_index.freeze()
         self._parked = summaries.parked.freeze()
@@ -72,8 +77,9 @@ class FrozenSummaries:
             del summaries.buckets[prefix]
 
     def runs(self) -> Iterator[Pairs]:
-        """Yields the rows of the summaries that the flush writes, in short ascending runs. An empty run only lets the caller
-        pause.
+        """Yields the rows that store the changed summaries, as short lists of (key, value) in ascending order.
+
+        A list may be empty, which only gives the caller a chance to pause.
         """
         yield from self._expiry_index.runs()
         yield from filter(None, self._parked.runs())
@@ -98,10 +104,11 @@ def _row(prefix: bytes, bucket: FrozenBucket, slot: int) -> tuple[bytes, bytes]:
 
 
 def load(engine: Engine, summaries: Summaries) -> Head:
-    """Loads the stored summaries into `summaries` at a start, and returns their head row.
+    """Loads the stored Merkle trees, counts and expired keys into `summaries`, as the store opens. Returns the header row
+    that was stored with them.
 
-    If they cannot be read or do not match the engine's records, all slots are marked unknown, so that the scrub rebuilds
-    them.
+    If the stored data cannot be read, or do not match the engine's records, the function marks the summaries of all slots as
+    unknown. A background read of all records then rebuilds them.
     """
     try:
         _load_slots(engine, summaries)
@@ -140,7 +147,10 @@ def _load_slots(engine: Engine, summaries: Summaries) -> None:
 
 
 def _rows(engine: Engine, kind: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yields the stored summary rows whose keys consist of `kind`, a bucket prefix, and more."""
+    """Yields the engine's (key, value) pairs of one kind of per-bucket data, such as Merkle hashes or lists of expired keys.
+
+    Their keys begin with `kind`, which is followed by the prefix of a bucket.
+    """
     start = kind
     while page := engine.summaries(start, kind + HINTS.prefix, LOADED_ROWS):
         start = page[-1][0] + b"\0"

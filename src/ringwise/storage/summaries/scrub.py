@@ -34,9 +34,10 @@ WORTH_A_FLUSH = 10_000  # records of unknown slots: their summaries should not b
 
 
 class Scrub:
-    """Reads all records of a store slowly, in passes, to find damage and to correct the summaries (Merkle trees and counts).
+    """Reads all records of a store slowly, to find damage and to correct the summaries. A *pass* reads all slots in order.
 
-    Slots whose summaries are unknown come first.
+    A slot's *summary* has its Merkle hashes and its counts of keys and bytes. A summary is *unknown* if it has to be rebuilt
+    from the records. The scrub reads such slots first.
     """
 
     def __init__(
@@ -85,17 +86,22 @@ class Scrub:
         self._wall_ms = wall_ms
 
     def try_unreadable(self) -> None:
-        """Lets the scrub retry the slots that it could not read at once, because their damage may be healed now."""
+        """Ends the pause before the scrub retries the slots that it could not read. Call it when their damage may be repaired."""
         self._again_ms = 0.0
         self._healings += 1
 
     def freeze(self, position: int) -> Head:
-        """Returns the head row of the summaries, with the scrub's progress, for a flush up to this log position."""
+        """Returns the header row that a flush stores with the summaries.
+
+        The row has the scrub's progress and `position`, the offset in the commit log up to which the flush reaches.
+        """
         self._unflushed = 0
         return Head(position, scrub_slot=self._slot, scrubbed_ms=self._ended_ms)
 
     def step(self) -> None:
-        """Requests a listing of the next rows to scrub, if a pass is due or a slot is unknown, and the time budget allows it."""
+        """Begins to read the next rows, if a pass is due or a summary is unknown, and the budget for background work allows
+        it.
+        """
         summaries = self._summaries
         now_ms = self._clock_ms()
         if self._listings.is_busy or not summaries.live:
@@ -131,9 +137,10 @@ class Scrub:
         self._listings.add(listing)
 
     def _is_pass_due(self) -> bool:
-        """Returns whether a pass is under way or should begin. No pass is due until `set_time` has told the time.
+        """Returns whether a pass is under way or should begin. No pass is due until `set_time` has been called.
 
-        A pass is also due if the last one has ended far in the future, by a clock that was wrong.
+        A pass should begin when the interval since the last pass is over. It should also begin if the clock was set back, or
+        if the recorded end of the last pass lies far in the future.
         """
         return bool(
             self._wall_ms
@@ -170,10 +177,10 @@ class Scrub:
         self._page_keys = max(1, min(PAGE_KEYS, fitting, 4 * self._page_keys))
 
     def _replace(self, slots: range, found: dict[int, dict[bytes, SlotSummary]]) -> None:
-        """Replaces the summaries of these slots by those that the scrub has `found`, and marks the slots as known and ready.
+        """Replaces the summaries of these slots by those that the scrub has `found`, and marks them as known and usable.
 
-        A slot with a damaged record keeps its summary if that is known. That summary still has the hash and the counts of the
-        intact record, which the scrub could not compute.
+        A slot with a damaged record keeps its old summary, unless that is unknown. The old summary still has the hash and the
+        counts that the record had before the damage, and the scrub cannot compute these.
         """
         summaries = self._summaries
         unknown = self._summaries.unknown
@@ -195,9 +202,7 @@ class Scrub:
         summaries.tree.ready[slots.start : slots.stop] = b"\1" * len(slots)
 
     def _skip(self, slot: int) -> None:
-        """Reports a slot that cannot be read as damaged, and moves past it. A slot with an unknown summary is tried again
-        later.
-        """
+        """Reports an unreadable slot as damaged, and moves past it. If its summary is unknown, the slot is tried again later."""
         summaries = self._summaries
         self.damaged.append((slot, b""))
         self._account.spend(cost_ms(PAGE_KEYS))
@@ -209,7 +214,9 @@ class Scrub:
         self._pass_on(slot, slot + 1)
 
     def _pass_on(self, first: int, end: int) -> None:
-        """Advances the pass to the slot `end`, if its next slot is among the slots first <= slot < end that were just read."""
+        """Notes that the slots first <= slot < end were just read. If the pass had reached one of them, it goes on at slot
+        `end`.
+        """
         if first <= self._slot < end and self._is_pass_due():
             self._is_wanted &= bool(self._slot)
             self._slot = end % ALL_SLOTS

@@ -69,10 +69,15 @@ Tables: TypeAlias = list[dict[bytes, bytes]]
 
 
 class Summaries:
-    """Keeps the Merkle tree, the counts and the expiry index of a store up to date with its records.
+    """Keeps the *summaries* of a store up to date with its records: the Merkle tree, the counts and the expiry index.
 
-    Each write first goes into a journal. To *fold* the journal updates the tree, and the counts of plain values. Any other
-    row is then *unsettled*, until `settle` has updated its counts and its expiry entry.
+    The *counts* are the numbers of records, keys and bytes, by bucket and slot. The *expiry index* has an entry for each row
+    that tombstone collection has to check at some time. A slot is *ready* if its summaries are known to be complete. The
+    *scrub*, a slow background read, rebuilds those that are not. A bucket is *live* while it is in use.
+
+    Each write first goes into a *journal* in memory. To *fold* the journal is to apply its writes to the tree, and those of
+    simple strings also to the counts. Any other written row is then *unsettled*. To *settle* such a row is to update its
+    counts and its expiry entry.
     """
 
     def __init__(
@@ -123,10 +128,11 @@ class Summaries:
     # -- buckets and slots
 
     def set_live_buckets(self, live: frozenset[bytes], is_void: Callable[[bytes], bool] | None) -> None:
-        """Sets the prefixes of the buckets that are in use. Only these buckets are in the Merkle tree.
+        """Sets the prefixes of the live buckets. Only live buckets are in the Merkle tree.
 
-        The summaries of the buckets that `is_void` accepts, which were emptied or dropped, are discarded; None keeps the
-        previous test. Any other bucket keeps its summary, because a newer topology document may make it live.
+        `is_void` tells whether the bucket with a prefix was emptied or dropped; None keeps the function of the previous call.
+        The summaries of such buckets are discarded. A bucket that is neither live nor void keeps its summary, because the
+        node may yet learn that the bucket exists.
         """
         self.fold()
         self.live = live
@@ -179,9 +185,10 @@ class Summaries:
                 self.tree.roots[slot] ^= change.root
 
     def add_ingested(self, slot: int, prefix: bytes, change: SlotSummary, lifetimes: Mapping[bytes, Lifetime]) -> None:
-        """Adds the summary of new rows that bypass the memtable, and enters those that will end into the expiry index.
+        """Adds `change`, the hashes and counts of new rows that bypass the memtable, to the summary of a bucket in a slot.
 
-        `lifetimes` has, by row key, the lifetime of each such row that does not live for ever.
+        `lifetimes` has the expiry times of the new rows that are deleted or will expire, by row key. The method enters these
+        rows into the expiry index.
         """
         self.add(slot, prefix, change)
         if self.scrubbed_upto >> POSITION_BITS == slot:
@@ -196,8 +203,8 @@ class Summaries:
     def counts(self, prefix: bytes, wanted: bytes) -> Counts | None:
         """Returns the counts of a bucket in the `wanted` slots, without the changes of unsettled rows.
 
-        `wanted` has a byte for each slot, and the result is None if the summary of a wanted slot is not ready. With b"", it
-        returns the bucket's total, ready or not.
+        `wanted` has a byte for each slot, which is 1 if the slot is to be counted. The result is None if a wanted slot is not
+        ready. If `wanted` is b"", the result is the total of all slots, whether they are ready or not.
         """
         if not wanted:
             return counts.unpack(self.buckets[prefix].total if prefix in self.buckets else 0)
@@ -207,10 +214,10 @@ class Summaries:
         return counts.unpack(sum(compress(by_slot.values(), map(wanted.__getitem__, by_slot))))
 
     def sizes_of(self, prefixes: Collection[bytes]) -> dict[bytes, tuple[int | None, int]]:
-        """Returns an estimate of (keys, bytes) for each bucket prefix. The keys are None if none is counted, but a slot is
-        not ready.
+        """Returns an estimate of (number of keys, bytes) for each bucket prefix.
 
-        It settles no row, and counts each new unsettled row as a key.
+        The number of keys is None instead of 0 while any slot is not ready. The method settles no row; it counts each new
+        unsettled row as a key.
         """
         self.fold()
         totals = {each: counts.unpack(self.buckets[each].total if each in self.buckets else 0) for each in prefixes}
@@ -228,7 +235,7 @@ class Summaries:
         return sum(bucket.memory_bytes for bucket in self.buckets.values()) + NOTE_BYTES * self.expired.count
 
     def flushed(self) -> None:
-        """Notes that the running flush has stored the frozen summaries in the engine."""
+        """Notes that the running flush has stored the summaries, as they were at its beginning, in the engine."""
         self.expiry_index.flushed()
         self.parked.flushed()
         for bucket in self.buckets.values():
@@ -249,13 +256,16 @@ class Summaries:
         return bytes(slots)
 
     def with_keys(self, prefix: bytes, start: int, end: int, limit: int) -> tuple[bytearray, int, dict[int, int]]:
-        """Finds the slots in which a bucket may have living keys, so that a scan from `start` to `end` can skip the others.
+        """Finds the slots in which a bucket may have existing keys, so that a scan can skip the other slots.
 
-        Returns a byte for each slot (1: to be read), the position up to which these bytes hold, and the Merkle roots of the
-        skipped slots that have only dead records. The position is reached after `limit` slots to read.
+        `start` and `end` are scan *positions*, each of which consists of a slot and a key's hash. The result has three parts:
 
-        The bytes are empty, and nothing is skipped, unless most of the bucket's records are dead. A `memory` bucket has no
-        roots, so none of its slots is skipped.
+        * A byte for each slot, which is 1 if the scan has to read the slot.
+        * The position up to which these bytes are valid. The search ends once it has found `limit` slots to read.
+        * The Merkle root of each skipped slot that has only deleted or expired records, by slot.
+
+        The bytes are empty, and no slot is skipped, unless most of the bucket's records are deleted or expired. They are also
+        empty for a bucket that is an in-memory cache, because it has no Merkle roots.
         """
         bucket = self.buckets.get(prefix)
         expired = self.expired.by_slot(prefix)
@@ -289,16 +299,17 @@ class Summaries:
 
     @property
     def is_behind(self) -> bool:
-        """Returns whether so many rows are unsettled that `keep_up` should run soon. The limit is higher while writes come."""
+        """Returns whether so many rows are unsettled that `keep_up` should run soon. More are tolerated while writes arrive."""
         return len(self._unsettled) > (8 if self._is_idle(self._clock_ms()) else 32) * SETTLE_RUN
 
     def _is_idle(self, now_ms: float) -> bool:
         return not self.written_row_keys and now_ms - self._written_ms > IDLE_MS
 
     def keep_up(self) -> bool:
-        """Folds the journal and settles some rows, at a limited rate. While writes come, it lets a few changes gather first.
+        """Folds the journal and settles some rows, at a limited rate. While writes arrive, it waits until a few have
+        gathered.
 
-        Returns False if next to no time has passed since it last did such work.
+        Returns False if less than a millisecond or so has passed since its last work, too little to settle even one row.
         """
         now_ms = self._clock_ms()
         passed_s = (now_ms - self._settled_ms) / 1000
@@ -311,7 +322,7 @@ class Summaries:
         return allowed > 0
 
     def fold(self, limit: int = maxsize) -> bool:
-        """Applies up to `limit` writes from the journal to the Merkle tree. Returns whether the journal is empty now."""
+        """Folds up to `limit` writes from the journal. Returns whether the journal is empty now."""
         self._take_up(list(self.aside))
         return self._fold(limit)
 
@@ -324,8 +335,10 @@ class Summaries:
             self._fold(maxsize)
 
     def _put_aside(self) -> None:
-        """Takes the writes of rows that are already unsettled out of the journal, and keeps in `aside` only the checksum that
-        each such row had before them. `_take_up` later counts all these writes of a row as one change.
+        """Removes the writes of rows that are already unsettled from the journal.
+
+        For each such row, `aside` keeps the checksum that the row's record had before these writes. `_take_up` later turns
+        all these writes of a row into one change.
         """
         # hot path
         aside = self.aside
@@ -342,10 +355,11 @@ class Summaries:
             column[:] = compress(column, map(not_, is_again))
 
     def _take_up(self, row_keys: Iterable[bytes]) -> None:
-        """Appends one change to the journal for each of these rows whose writes `_put_aside` has taken out: from the checksum
-        that `aside` has kept to that of the present record.
+        """Appends one change to the journal for each of these rows that is in `aside`, and removes the row from `aside`.
 
-        A row of an emptied bucket may be gone from the memtable, and then counts as removed.
+        `aside` has the rows whose repeated writes were left out of the journal, each with the checksum of its record before
+        these writes. The change leads from that checksum to the checksum of the present record. A row of an emptied bucket
+        may be gone from the memtable, and then counts as removed.
         """
         for row_key in filter(self.aside.__contains__, row_keys) if self.aside else ():
             slot, before = self.aside.pop(row_key)
@@ -456,7 +470,8 @@ class Summaries:
     def _settle(self, row_key: bytes, before: tuple[int, int, int, int]) -> int:
         """Updates the counts and the expiry index for one row's present record, and returns the length of that record.
 
-        `before` is the row's entry from `_unsettled`. For a row that is in no summary, it returns 0.
+        `before` has the row's slot, and the counts, the expiry check time and the size that were noted when the row became
+        unsettled. The result is 0 for a hint, or for a row of an emptied or dropped bucket.
         """
         slot, counted, due_ms, size = before
         record = self._layers()[0][slot].get(row_key, b"")  # A void row may be gone. One that is held is flushed (S13).
@@ -481,10 +496,11 @@ class Summaries:
         return len(record)
 
     def _lifetime_or_guess(self, slot: int, record: bytes) -> Lifetime:
-        """Returns a collection's lifetime if that needs no read of pages. Otherwise it guesses that the collection lives for
-        ever.
+        """Returns when a collection expires, if that can be told without the disk. Otherwise it guesses that it never
+        expires.
 
-        After a guess, the slot's summary is unknown. The scrub then corrects it, and has a worker read the pages.
+        After a guess, the method marks the slot for the scrub, which reads the collection in a worker and corrects the slot's
+        summaries.
         """
         if (life := quick_lifetime(record)) is None:
             self.doubt(slot)

@@ -28,7 +28,9 @@ _GROUP, _REST = slice(2 + BUCKET_BYTES), slice(2 + BUCKET_BYTES + HASH_BYTES, No
 class PartHashes(RecordPage):
     """Computes a Merkle hash for each of the equal parts of a range of positions, from the rows that a walk reads.
 
-    Each part has 2 ** `part_bits` positions, and the first part begins at `start`.
+    A *position* consists of a key's slot and hash, and a *walk* reads the rows of a range of positions. Each part has 2 **
+    `part_bits` positions, and the first part begins at `start`. `in_memory` has the records that the walk has found in the
+    memtables.
     """
 
     def __init__(self, start: int, end: int, part_bits: int) -> None:
@@ -38,7 +40,10 @@ class PartHashes(RecordPage):
         self._hashes = [0] * (end - start >> part_bits)
 
     def add_memory(self, live: Collection[bytes]) -> None:
-        """Adds the records of `in_memory` to the hashes of their parts, if they lie in the range and in a `live` bucket."""
+        """Adds the records of `in_memory` to the hashes of their parts.
+
+        It skips the records outside the range, and those whose bucket prefix is not in `live`.
+        """
         hashes = self._hashes
         hashed = xxh3_64_intdigest
         part_bits = self._part_bits
@@ -70,7 +75,10 @@ class PartHashes(RecordPage):
             first = last
 
     def _add_terms(self, prefix: bytes, keys: list[bytes], terms: list[int]) -> None:
-        """XORs the hashes (`terms`) of one bucket's rows into the parts to which their ascending storage keys belong."""
+        """XORs the hash of each row into the hash of the row's part.
+
+        The rows are of the bucket `prefix`. `keys` has their storage keys in ascending order, and `terms` has their hashes.
+        """
         starts = [self._start + (part << self._part_bits) for part in range(1, len(self._hashes))]
         bounds = [bisect_left(keys, first_storage_key(prefix, start)) for start in starts]
         for part, (low, high) in enumerate(pairwise([0, *bounds, len(keys)])):

@@ -19,7 +19,10 @@ from ringwise.core.local.interface import DigestsCallback
 
 
 class RecordPage:
-    """Collects the records of the rows that one page of a walk lists, by row key."""
+    """Collects the records of the rows that one walk lists, by row key.
+
+    A *walk* lists a limited number of rows in the order of their *positions*. A position consists of a key's slot and hash.
+    """
 
     reads_much = True  # The walk reads much of each slot, so reading far ahead pays.
     matches: Matches | None = None  # The walk may leave out the keys for which this is false.
@@ -35,11 +38,11 @@ class RecordPage:
         self.on_disk.update(zip(row_keys, records if are_small else map(self._to_send, records), strict=True))
 
     def end(self, then: DigestsCallback, rows: list[tuple[int, bytes]] | None, upto: int) -> None:
-        """Calls `then` with the (row key, record) pairs of the first rows, up to about `bytes_max`, and the position behind
-        them.
+        """Calls `then` with the (row key, record) pairs of the first `rows`, and the position below which that list is
+        complete.
 
-        Records in memory override those of the engine, and removed rows are left out. If the walk has failed, `rows` is None,
-        and `then` gets None.
+        The records take up to about `bytes_max`. Records in memory override those of the engine, and removed rows are left
+        out. If the walk has failed, `rows` is None, and `then` gets None.
         """
         if rows is None:
             then(None, upto)
@@ -57,7 +60,7 @@ class RecordPage:
     def _to_send(self, record: bytes) -> bytes:
         """Returns the record itself, or only its checksum if it is a large collection (V4) or exceeds `bytes_max`.
 
-        For a record that is cut short, it returns UNKNOWN.
+        For a damaged record that is too short to have a header, it returns the placeholder checksum UNKNOWN.
         """
         size = len(record)
         if size <= FORM_AT:  # cut short

@@ -76,11 +76,14 @@ def search(
     names: list[tuple[int, bytes]] | None,
     upto: int,
 ) -> None:
-    """Applies `select` to the records of some rows, and calls `then` with the (row key, result) pairs that are not empty.
+    """Calls `select` on the record of each row in `names`. Then calls `then` with the (row key, result) pairs whose result is
+    not empty, and with `upto`.
 
-    `names` has the (position, row key) of the rows, or is None if their listing has failed, and `then` gets None. `upto` is
-    passed on. A worker reads the records that `find` lacks, up to `bytes_max`. For a further or damaged record, `select` gets
+    `names` has a (scan position, row key) pair for each row. If it is None, because the rows could not be listed, `then` gets
     None.
+
+    `find` looks the records up in memory. A worker reads the other records from the engine, until it has read `bytes_max`.
+    `select` gets None for a record beyond that limit, and for a damaged record.
     """
     if names is None:
         then(None, upto)

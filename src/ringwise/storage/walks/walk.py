@@ -124,8 +124,10 @@ class Walks:
         list is complete.
 
         `live` has the prefixes of the buckets to list. `wanted` has a byte for each slot, which is 1 if the slot is to be
-        listed; b"" means all slots. With `removed`, the list includes the rows that were removed since the last flush. `page`
-        gets the records of the rows. For `PartHashes`, the range has to lie in one slot, and no rows are listed.
+        listed; b"" means all slots. With `removed`, the list includes the rows that were removed since the last flush.
+
+        If `page` is given, it collects the records of the rows. If it is a `PartHashes`, which only hashes the records, the
+        range has to lie in one slot, and `then` gets an empty list.
         """
         if len(self._queue) + len(self._unindexed) >= WAITING_MAX:
             return False
@@ -139,10 +141,9 @@ class Walks:
         return True
 
     def forget_indexes(self) -> None:
-        """Discards the indexes of the large tables.
+        """Discards the indexes of the large tables. Call it when rows have left the memtable.
 
-        Call it when rows have left the memtable. An index finds its missing rows by the table's length, which works only
-        while the table just grows.
+        An index tells from its table's length how many rows are new, and that works only while the table loses no row.
         """
         self._indexes.clear()
 
@@ -168,9 +169,10 @@ class Walks:
     # -- memory
 
     def _records_in_memory(self, walk: _Walk, page: RecordPage) -> tuple[Rows, int]:
-        """Lists the walk's rows in the memtables, and gives their records to `page`. Returns the rows and their end position.
+        """Lists the walk's rows in the memtables, and gives their records to the collector `page`.
 
-        The records are taken now, because a flush may remove them from memory before the walk ends.
+        Returns the rows, and the position below which the list is complete. The records are taken now, because a flush may
+        remove them from memory before the walk ends.
         """
         limit = min(walk.limit, RECORDS_IN_MEMORY) if self.on_disk else walk.limit
         rows, upto = self._in_memory(walk._replace(limit=limit))
@@ -181,11 +183,10 @@ class Walks:
         return rows, upto
 
     def _unsorted_records(self, walk: _Walk) -> tuple[Table, int]:
-        """Returns the memtables' records for a walk within one slot, by row key, and the position below which no row from
-        `walk.start` on is missing.
+        """Returns the records that the memtables have for a walk within one slot, by row key, and a position.
 
-        Of a large table it takes only about `walk.limit` records. The result may also have rows before `walk.start` or behind
-        `walk.end`.
+        The records include all rows from `walk.start` up to that position. They may also include rows outside the walk's
+        range. The method takes only about `walk.limit` records from a large table.
         """
         records: Table = {}
         upto = walk.end
@@ -295,7 +296,10 @@ class Walks:
             self._worker.submit(partial(self._read, walk), partial(self._merge, walk, rows, self._dropped.snapshot()))
 
     def _read(self, walk: _Walk) -> tuple[Rows, int]:
-        """Lists the walk's rows in the engine, in a worker. Returns the rows and their end position. Raises ReadFailed."""
+        """Lists the walk's rows in the engine, in a worker. Raises ReadFailed.
+
+        Returns the rows, and the position below which the list is complete.
+        """
         if isinstance(walk.page, PartHashes):
             walk.page.add_memory(walk.live)
         return self._engine.rows(walk.live, walk.start, walk.end, walk.limit, walk.wanted, walk.page)
@@ -325,9 +329,10 @@ class Walks:
 
 
 class _Index:
-    """The row keys of one large table, in groups by hash. A group is sorted when it is read.
+    """The row keys of one large *table*, the memtable's dictionary for a slot, in *groups* by hash.
 
-    New rows are at the end of a table, so its length shows how many the index lacks.
+    Each group covers a range of *positions*, which consist of a key's slot and hash. A group is sorted when it is read. New
+    rows are at the end of the table, so the table's length shows how many rows the index lacks.
     """
 
     __slots__ = ("_count", "_groups", "_table", "in_worker")
@@ -362,10 +367,10 @@ class _Index:
         return cut(rows, end, walk.limit)
 
     def unsorted(self, start: int, end: int, limit: int) -> tuple[list[bytes], int]:
-        """Returns about `limit` unsorted row keys from `start` on, and the position below which no key of the range is
-        missing.
+        """Returns about `limit` unsorted row keys from the position `start` on, and a position that is at most `end`.
 
-        It takes whole groups, so some keys may lie outside the range.
+        The result has all keys from `start` up to the returned position. It consists of whole groups, so it may also have
+        keys outside that range.
         """
         row_keys: list[bytes] = []
         size = 0
@@ -384,7 +389,11 @@ class _Index:
 
 
 def _select(row_keys: Iterable[bytes], walk: _Walk, slot: int) -> Rows:
-    """Returns the sorted (position, row key) pairs of those row keys of a slot that are in the walk's buckets and range."""
+    """Returns the sorted (position, row key) pairs of those row keys that the request `walk` asks for, by bucket and
+    position.
+
+    All row keys are of `slot`. A *position* consists of a key's slot and hash.
+    """
     live = walk.live
     start = walk.start
     end = walk.end
@@ -398,10 +407,11 @@ def _select(row_keys: Iterable[bytes], walk: _Walk, slot: int) -> Rows:
 
 
 def _occupied(layers: Sequence[list[Table]], first: int, last: int, wanted: bytes) -> Iterator[int]:
-    """Yields the wanted slots from `first` to before `last` that have a row in any layer of the memtable.
+    """Yields the slots first <= slot < last that have a row in any of the memtables in `layers`.
 
-    To pass 16,384 empty slots takes a third of a millisecond.
+    If `wanted` is not empty, it has a byte for each slot, and the slots whose byte is 0 are skipped.
     """
+    # To pass 16,384 empty slots takes a third of a millisecond.
     for start in range(first, min(last, ALL_SLOTS), SLOTS_AT_ONCE):
         tables = [layer[start : min(last, start + SLOTS_AT_ONCE)] for layer in layers]
         occupied = compress(range(start, last), map(any, zip(*tables, strict=True)) if tables[1:] else tables[0])
@@ -409,10 +419,10 @@ def _occupied(layers: Sequence[list[Table]], first: int, last: int, wanted: byte
 
 
 def cut(rows: Rows, upto: int, limit: int) -> tuple[Rows, int]:
-    """Shortens a sorted list of rows to about `limit`, and returns it with the position below which it is complete.
+    """Shortens a sorted list of (scan position, row key) pairs to about `limit` pairs, or fewer if the keys are long.
 
-    That position is `upto` if there are fewer rows. Rows with equal positions are never divided, and long keys lower the
-    limit.
+    Returns the list, and the position below which it is complete. `upto` is that position for the uncut list. The cut never
+    falls between rows of the same position.
     """
     if sum(map(len, map(_row_key_in, rows))) > PAGE_KEYS_BYTES:
         limit = min(limit, bisect_left(list(accumulate(map(len, map(_row_key_in, rows)))), PAGE_KEYS_BYTES) + 1)
@@ -434,14 +444,16 @@ def walk_engine(
     wanted: bytes,
     page: RecordPage | None = None,
 ) -> tuple[Rows, int]:
-    """Lists about `limit` rows with start <= position < end from an engine's iterator, which must end at `end_key(end)`.
+    """Lists about `limit` rows with start <= position < end. A *position* consists of a key's slot and hash.
 
-    Returns the ascending (position, row key) pairs, and the position below which they are complete. `Engine.rows` explains
-    the arguments.
+    Returns the ascending (position, row key) pairs, and the position below which the list is complete.
 
-    Storage keys sort by slot, then bucket, then position. So a slot is read bucket by bucket, and a page ends where the first
-    bucket reaches the limit. The walk jumps over other slots and buckets.
+    `keys` is an iterator of the engine, which must end at `end_key(end)`. `live` has the prefixes of the buckets to list.
+    `wanted` has a byte for each slot, which is 1 if the slot is to be listed; b"" means all slots. If `page` is given, it
+    collects the records of the rows.
     """
+    # Storage keys sort by slot, then bucket, then position. So a slot is read bucket by bucket, and a page ends where the first
+    # bucket reaches the limit. The walk jumps over other slots and buckets.
     prefixes = sorted(live)
     if not prefixes:
         return [], end
@@ -520,18 +532,18 @@ def walk_engine(
 
 
 def _behind(group: bytes) -> bytes:
-    """Returns the first storage key behind the rows of one bucket in one slot."""
+    """Returns the first storage key after the rows of one bucket in one slot. `group` is the prefix that their keys share."""
     return (int.from_bytes(group, "big") + 1).to_bytes(len(group), "big")
 
 
 def occupied_ranges(
     keys: KeyIterator, void: Sequence[tuple[bytes, bytes]], first: int, slots: bytes = b""
 ) -> list[tuple[bytes, bytes]]:
-    """Returns the ranges of storage keys that have rows with bucket prefixes in the `void` ranges, one for each slot and
-    range.
+    """Finds where the engine still has rows of the buckets in `void`, a list of ranges (low, high) of bucket prefixes.
 
-    It searches from slot `first` to the end of the iterator. If `slots` is not empty, only the slots whose byte in it is 1
-    count.
+    Returns a range of storage keys for each slot and each range of `void` that has rows in that slot. The search goes from
+    the slot `first` to the end of the iterator `keys`. If `slots` is not empty, it has a byte for each slot, and the slots
+    whose byte is 0 are skipped.
     """
     ranges: list[tuple[bytes, bytes]] = []
     highs = [high for _, high in void]
@@ -556,5 +568,8 @@ def occupied_ranges(
 
 
 def end_key(end: int) -> bytes:
-    """Returns the storage key at which a walk up to position `end` stops: the first key behind the walk's last slot."""
+    """Returns the first storage key after the slots that a scan up to the position `end` has to read.
+
+    A *position* consists of a key's slot and hash, and `end` is exclusive.
+    """
     return slots_of_range(0, end)[1].to_bytes(2, "big")
