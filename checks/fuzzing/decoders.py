@@ -290,7 +290,7 @@ def identity_file() -> Decoder:
     original = identity.open_identity(disk, "n1", draw)
     original.begin(100, draw)
     original.joined(b"c" * 16, "n1")
-    original.stopped(700, 9)
+    original.stopped(700, original.incarnation, 9)
 
     def decode(data: bytes) -> object:
         node = identity.open_identity(_disk_with("identity", data), "", draw)

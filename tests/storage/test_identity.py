@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from tests.storage.fakes import ManualWorker, MemoryDisk
 
+from ringwise.core.data.merging.dots import DotSource
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.errors import ForeignDirectory, LogMissing, UnknownFormat
 from ringwise.storage.identity import Identity, open_identity
@@ -48,7 +49,7 @@ def test_v2_an_incarnation_goes_on_after_a_clean_stop_only() -> None:
     assert not run.begin(0, draw)
     incarnation = run.incarnation
     assert (len(incarnation), run.next_epoch) == (4, 1)
-    run.stopped(700, next_epoch=9)
+    run.stopped(700, run.incarnation, next_epoch=9)
 
     run = identity_of(disk)
     assert run.begin(700, draw)
@@ -64,14 +65,14 @@ def test_v2_a_copy_of_a_cleanly_stopped_directory_goes_on_under_another_incarnat
     disk = OsDisk(tmp_path / "n1")
     run = open_identity(disk, "n1", draw)
     run.begin(0, draw)
-    run.stopped(700, next_epoch=9)
+    run.stopped(700, run.incarnation, next_epoch=9)
     disk.close()
     shutil.copytree(tmp_path / "n1", tmp_path / "copy")  # with times, as cp -a
 
     disk = OsDisk(tmp_path / "n1")
     original = open_identity(disk, "n1", draw)
     assert original.begin(700, draw) and original.next_epoch == 9
-    original.stopped(800, next_epoch=20)
+    original.stopped(800, original.incarnation, next_epoch=20)
     disk.close()
 
     shutil.rmtree(tmp_path / "n1")
@@ -83,11 +84,27 @@ def test_v2_a_copy_of_a_cleanly_stopped_directory_goes_on_under_another_incarnat
     disk.close()
 
 
+@pytest.mark.found_a_bug  # seed 970038
+def test_v2_a_start_goes_on_with_the_incarnation_that_the_node_has_drawn_while_it_ran() -> None:
+    disk = MemoryDisk()
+    run = identity_of(disk)
+    run.begin(0, draw)
+    dots = DotSource(run.node, run.incarnation, run.next_epoch)
+    used = {dots.single_use_actor() for _ in range(3)}
+    dots.renew(b"new!")
+    used.add(dots.single_use_actor())
+    run.stopped(700, dots.incarnation, dots.next_epoch)
+
+    run = identity_of(disk)
+    assert run.begin(700, draw)
+    assert DotSource(run.node, run.incarnation, run.next_epoch).next_actor not in used
+
+
 def test_v2_an_interrupted_stop_is_not_clean() -> None:
     disk = MemoryDisk()
     run = identity_of(disk)
     run.begin(0, draw)
-    run.stopped(700, next_epoch=9)
+    run.stopped(700, run.incarnation, next_epoch=9)
     disk.remove("original")
     assert not identity_of(disk).begin(700, draw)
 
@@ -97,7 +114,7 @@ def test_v2_a_log_that_does_not_end_where_the_mark_says_is_not_complete() -> Non
     run = identity_of(disk)
     run.begin(0, draw)
     incarnation = run.incarnation
-    run.stopped(700, next_epoch=9)
+    run.stopped(700, run.incarnation, next_epoch=9)
     with pytest.raises(LogMissing, match="ends at position 699; at the last stop that was 700"):
         identity_of(disk).begin(699, draw)
     run = identity_of(disk)
@@ -117,7 +134,7 @@ def test_a_log_that_was_deleted_is_told_from_one_that_is_empty(cleanly: bool) ->
         if life == 3:
             log.append([b"a write"])
         if cleanly:
-            run.stopped(log.close(), next_epoch=1)
+            run.stopped(log.close(), run.incarnation, next_epoch=1)
     for name in segments_of(disk):
         disk.remove(name)
     with pytest.raises(LogMissing, match=r"commit-\*\.log.* is missing"):
@@ -128,7 +145,7 @@ def test_v2_a_start_removes_the_mark_of_the_clean_stop() -> None:
     disk = MemoryDisk()
     run = identity_of(disk)
     run.begin(0, draw)
-    run.stopped(700, next_epoch=9)
+    run.stopped(700, run.incarnation, next_epoch=9)
     identity_of(disk).begin(700, draw)
     assert not identity_of(disk).begin(700, draw), "the run before has crashed at once"
 

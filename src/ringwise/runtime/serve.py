@@ -457,7 +457,7 @@ class Process:
         # Without the clean-stop note, the next start draws a new incarnation (V2).
         if clean and is_flushed and not (self._node.loader.damaged or self._node.dots.retired):
             try:
-                self._identity.stopped(log_end, self._node.dots.next_epoch)
+                self._identity.stopped(log_end, self._node.dots.incarnation, self._node.dots.next_epoch)
             except OSError as error:  # the disk is full; only the clean-stop note is lost
                 log.warning("unmarked", reason=error)
         former = self._node.replaced

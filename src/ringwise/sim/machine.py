@@ -572,7 +572,7 @@ class Machine:
         if not store.failed:
             log_end = store.close()
             if not (node.loader.damaged or node.dots.retired):
-                self._identity.stopped(log_end, node.dots.next_epoch)
+                self._identity.stopped(log_end, node.dots.incarnation, node.dots.next_epoch)
         self._end("stopped", False)
 
     def end_fibers(self) -> None:

@@ -183,12 +183,14 @@ class Identity:
         self._content.former = True
         self.save()
 
-    def stopped(self, log_end: int, next_epoch: int) -> None:
+    def stopped(self, log_end: int, incarnation: bytes, next_epoch: int) -> None:
         """Records that the node stops cleanly: the commit log is durable up to `log_end`, and no write follows.
 
-        `next_epoch` is a counter in the ids of the node's writes. The next start continues with that value.
+        `incarnation` and the counter `next_epoch` are parts of the ids of the node's writes, and the next start continues with
+        both. The node may have drawn a new incarnation since its start, and the counter belongs to that one (V2).
         """
         self._content.clean = log_end
+        self._content.incarnation = incarnation.hex()
         self._content.next_epoch = next_epoch
         self.save()
         self._disk.replace(_ORIGINAL, self._disk.fingerprint(_FILE))

@@ -98,6 +98,10 @@ class DotSource:
         self.retired[epoch >> 3] |= 1 << (epoch & 7)
 
     @property
+    def incarnation(self) -> bytes:
+        return self.prefix[6:]
+
+    @property
     def next_actor(self) -> bytes:
         """Returns the next new actor of this node, without using it up.
 
