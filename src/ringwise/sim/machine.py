@@ -466,7 +466,8 @@ class Machine:
             last_stamp=store.stamp,
             merger=VirtualMerger(world, self._worker, rng),
             slices=simulated_slices(rng) if world.has_slices else None,
-            kept_flush=self.kept_flush,
+            on_flush=self.kept_flush.hold,
+            kept_snapshot=lambda _flush: self.kept_flush.opened,
         )
         node.witness = world.witness
         self._has_moved = topology.members.get(member.id, member).host != member.host

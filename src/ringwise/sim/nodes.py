@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from functools import cache
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from ringwise.core.cluster.document import BucketRules, Document, Member
 from ringwise.core.cluster.document_changes import first_document, form, join
@@ -16,7 +16,6 @@ from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
 from ringwise.core.slices import Slices
 from ringwise.server.commands.table import forwarded_commands, part_commands
-from ringwise.sim.kept_flush import KeptFlush
 
 if TYPE_CHECKING:  # `make cost` also runs this file in the last release, whose modules have other names.
     from ringwise.core.local.interface import Store
@@ -64,13 +63,13 @@ def build_node(
     save_topology: Callable[[bytes], None] = lambda _: None,
     merger: Merger | None = None,
     slices: Slices | None = None,
-    kept_flush: KeptFlush | None = None,
+    **options: Any,
 ) -> N:
     """Returns a new node of the class `kind` that can run all commands.
 
-    By default the node remembers no earlier run, and its random choices depend only on its name.
+    By default the node remembers no earlier run, and its random choices depend only on its name. Further `options` go to
+    the node's constructor.
     """
-    kept = kept_flush or KeptFlush()
     return kind(
         member,
         topology,
@@ -86,6 +85,5 @@ def build_node(
         commands=forwarded_commands,
         part_commands=part_commands,
         slices=slices,
-        on_flush=kept.hold,
-        kept_snapshot=lambda _flush: kept.opened,
+        **options,
     )
