@@ -298,7 +298,9 @@ class Store(Records, StoreLog):
 
     @property
     def is_purging(self) -> bool:
-        """Returns whether a purge is under way and can make progress. It cannot after a failure of itself, a flush or the log."""
+        """Returns whether the store is deleting the rows of flushed buckets, and can make progress. It makes none while the
+        deletion, a flush of the memtable or the commit log has failed.
+        """
         return not (self._purge is None or self._purge.is_paused or self.failed or self.flush_fails)
 
     def drop_slots(self, slots: Sequence[int], approve: DropApproval) -> None:

@@ -229,7 +229,7 @@ class _Forwarded(Sink):
 
         At a sloppy level, a step that finds no majority gets a second try, because the first try may have reached an owner
         that was cut off from the others. If the second try finds no majority either, the step is sent without a receipt, so
-        that fallback nodes can count.
+        that fallback nodes can count towards its quorum.
         """
         if error.code == UnknownOutcome.code:
             self._step = structs.replace(self._step, is_repeated=True)

@@ -273,8 +273,8 @@ def types_in(bulks: Sequence[Bulk]) -> set[str]:
 
 
 def without_bulks(state: IndexedCollection, bulks: Sequence[Bulk]) -> bytes:
-    """Returns the collection without the members that a write is about to replace. `bulks` are placeholders, each of which
-    stands for many of these members.
+    """Returns the collection without the members that a write is about to replace. Each of the `bulks` selects many members,
+    either by their data type or by a filter.
     """
     rest = with_types(state, state.by_type.keys() - types_in(bulks))
     for each in bulks:
