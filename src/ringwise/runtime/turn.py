@@ -122,7 +122,7 @@ class Turn:
         self._load_noted = elapsed_ms(), 0.0  # when, and the sum of `durations` then
         self._measurements: list[tuple[Sequence[object | None], float, Durations, int]] = []
         self._busy_time: BusyTime | None = None  # It exists while the timers run.
-        self._pause_check_ms = inf
+        self._pause_check_s = inf
         self._after_pause: list[Callable[[], None]] = []
 
     def enter(self) -> None:
@@ -130,11 +130,11 @@ class Turn:
 
         Within an open turn, it renews the time only if the process has stood still meanwhile.
         """
-        if self._open and _clock() * 1000.0 < self._pause_check_ms:
+        if self._open and _clock() < self._pause_check_s:
             return
         wall_ms, past_ns = divmod(time.time_ns(), 1_000_000)
         now_ms = _clock() * 1000.0
-        has_paused = now_ms >= self._pause_check_ms and self._has_paused(now_ms)
+        has_paused = now_ms >= 1000.0 * self._pause_check_s and self._has_paused(now_ms)
         if not self._open:
             self._open = True
             self._loop.call_soon(self._end)
@@ -172,7 +172,7 @@ class Turn:
         The node judges the gap. If it was a pause, this logs a warning and schedules the callbacks of `call_after_pauses`.
         """
         assert self._busy_time is not None
-        self._pause_check_ms = now_ms + PAUSE_CHECK_MS
+        self._pause_check_s = (now_ms + PAUSE_CHECK_MS) / 1000.0
         gap_ms = now_ms - self.began_ms
         if not self._node.note_gap(now_ms, gap_ms, self._busy_time.take_ms()):
             return False
@@ -184,7 +184,8 @@ class Turn:
     def start(self) -> None:
         """Starts to run the node's timers, and to watch for pauses of the process."""
         self._busy_time = BusyTime()
-        self.began_ms = self._pause_check_ms = elapsed_ms()
+        self.began_ms = elapsed_ms()
+        self._pause_check_s = 0.0
         self._set_timer(elapsed_ms())
 
     def _set_timer(self, due_ms: float) -> None:
@@ -199,7 +200,7 @@ class Turn:
         """Stops the node's timers and the background work. A turn that is open still ends as usual."""
         self._stopped = True
         self._set_for_ms = -inf
-        self._pause_check_ms = inf
+        self._pause_check_s = inf
         if self._busy_time is not None:
             self._busy_time.close()
         for timer in (self._timer, self._slice_timer):

@@ -21,7 +21,7 @@ Invariant: only a request whose client has closed its connection is dropped.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import islice, takewhile
 from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
@@ -119,6 +119,7 @@ class AdmissionControl:
         "_timely_ms",
         "_timeout_ms",
         "_watched_until_ms",
+        "begin",
         "dropped_total",
         "holders",
         "is_counting",
@@ -133,6 +134,9 @@ class AdmissionControl:
         self._timeout_ms = node.config.request_timeout_ms
         self.permits = PERMITS_AT_REST
         self.holders: dict[Applicant, Work] = {}
+        # `begin` records the work that an applicant begins under its permit. While permits are not counted, it also gives the
+        # applicant the permit. It runs for each request, and the method of a dictionary costs less than one in Python.
+        self.begin: Callable[[Applicant, Work], None] = self.holders.__setitem__
         self.is_counting = False
         self.uncounted_max = self.permits // 3
         self._labels: dict[Applicant, Label] = {}  # While it counts, each holder has its kind and key here.
@@ -171,13 +175,6 @@ class AdmissionControl:
         if self._now.now_ms < self._newest_first_until_ms:
             keys.move_to_end(key)
         return False
-
-    def begin(self, applicant: Applicant, work: Work) -> None:
-        """Records the work that an applicant begins under its permit. While permits are not counted, this call also gives it
-        the permit.
-        """
-        # hot path
-        self.holders[applicant] = work
 
     def leave_uncounted(self, applicant: Applicant) -> None:
         """Takes back the applicant's permit, if it has one. This is a quick form of `leave`, valid only while `is_counting`

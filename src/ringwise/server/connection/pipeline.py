@@ -149,7 +149,8 @@ class Pipeline:
             slots = [None] if count == 1 else [None] * count  # The first form is much cheaper.
         batch = ReplyBatch(client, requests, now_ms, slots)
         replies.add(batch, count)
-        self._admission.begin(client.permit, batch)
+        begin = self._admission.begin
+        begin(client.permit, batch)
         if client.multi.queue is not None:
             self._run_queued(client.multi.queue, requests, batch)
             return
