@@ -13,7 +13,7 @@ from ringwise.cli import COMMANDS, cli
 from ringwise.server.reference import reference
 
 FOLDER = Path(__file__).parent.parent / "docs" / "reference"
-SHARED = ("host", "port", "password_file", "tls_ca")  # of the commands that ask a node
+SHARED = ("host", "port", "user", "password_file", "tls_ca")  # of the commands that ask a node
 
 CLI_HEAD = """# The command line
 
@@ -21,10 +21,16 @@ CLI_HEAD = """# The command line
 
 ## What all commands share
 
-A command asks one node, and any will do: `--host` and `--port`, by default 127.0.0.1:7379. A [secured](../operate/security.md)
-one needs `--password-file` and `--tls-ca`. The variables `RINGWISE_HOST`, `RINGWISE_PORT`, `RINGWISE_PASSWORD_FILE` (or
-`RINGWISE_PASSWORD`) and `RINGWISE_TLS_CA` do the same. `--json` prints [output for programs](json.md). All commands of `dev` take
-`--data-dir`.
+Most commands connect to one node, which may be any member of the cluster. These options, or their variables, say how:
+
+| option | environment variable | meaning |
+| --- | --- | --- |
+| `--host`, `--port` | `RINGWISE_HOST`, `RINGWISE_PORT` | the address of the node, by default 127.0.0.1:7379 |
+| `--user` | `RINGWISE_USER` | the [user](../operate/users.md) to log in as |
+| `--password-file` | `RINGWISE_PASSWORD_FILE` | a file with the password. Or put the password itself into `RINGWISE_PASSWORD` |
+| `--tls-ca` | `RINGWISE_TLS_CA` | the certificate authority of a cluster with [TLS](../operate/security.md) |
+
+`--json` prints [output for programs](json.md). All subcommands of `ringwise dev` take `--data-dir`.
 
 An error is one line on stderr, which says what to do.
 
@@ -33,9 +39,9 @@ An error is one line on stderr, which says what to do.
 | 0 | all is well |
 | 1 | an error, such as no node at this address, or too few owners |
 | 2 | wrong usage |
-| 3 | `get`: there is no such key. `status`: something needs attention. `check`: damage. `import`: keys left out, or a warning |
-| 4 | `get`: the key has siblings. `import`: keys differ |
-| 70 | `serve`: the node has met a mistake in the program, and has ended at once. Its log says where. Start it again |
+| 3 | `get` found no such key, `status` found a fault, `check` found damage, or `import` skipped keys or printed a warning |
+| 4 | `get` found conflicting values (siblings), or `import` found keys that differ from their source |
+| 70 | `serve` has hit a bug in Ringwise, and has ended at once. Its log says where. Start it again |
 | 78 | `serve`: this node was replaced or removed, or its data directory is a copy. Do not start it again as it is |
 | 130 | Ctrl-C, or a question was not answered with yes |
 """
@@ -44,7 +50,8 @@ METRICS_HEAD = """# Metrics
 
 `make docs` writes this page from a node's `/metrics`. [Monitor a cluster](../operate/monitor.md) sets up Prometheus and alerts.
 
-Names with `_total` are counters, which start at 0 with the node. Labels name no keys, except for five hot ones.
+Names with `_total` are counters, which start at 0 with the node. Only `ringwise_hot_key_share_ratio` has the
+names of keys in its labels.
 
 """
 
@@ -63,8 +70,8 @@ def _command(parent: click.Context, name: str, path: str, described: set[str]) -
     arguments = [each.make_metavar(context) for each in command.params if isinstance(each, click.Argument)]
     yield f"{'#' * (2 + path.count(' '))} {path}\n"
     text = [_text(each) for each in (command.help or "").strip().split("\n\n")]
-    usage = [f"`{path} {' '.join(arguments)}`:"] if arguments else []
-    yield " ".join([*usage, *text]) + "\n"
+    usage = [f"`ringwise {path} {' '.join(arguments)}`"] if arguments else []
+    yield "\n\n".join([*usage, *text]) + "\n"
     asks_a_node = any(each.name == "password" for each in command.params)
     rows, repeated = [], []
     for option in command.params:
@@ -72,23 +79,27 @@ def _command(parent: click.Context, name: str, path: str, described: set[str]) -
             continue
         if asks_a_node and option.name in SHARED:
             continue
-        names = ", ".join(f"`{each}`" for each in (*option.opts, *option.secondary_opts))
-        choices = ", ".join(option.type.choices) if isinstance(option.type, click.Choice) else ""
-        value = f" {option.metavar or choices}".rstrip().replace("|", ", ")
         default = option.get_help_extra(context).get("default", "").strip("()")
         meaning = _text(option.help or "") + (f" Default: {default}." if default else "")
-        row = f"- {names}{value}: {meaning}"
+        row = f"- {_usage(option)}: {meaning}"
         if row in described:
-            repeated.append(names)
+            repeated.extend(f"`{each}`" for each in (*option.opts, *option.secondary_opts))
         else:
             described.add(row)
             rows.append(row)
     if repeated and not (path.startswith("dev ") and repeated == ["`--data-dir`"]):
-        rows.append(f"- As above: {', '.join(repeated)}.")
+        rows.append(f"- `ringwise {path}` also takes {', '.join(repeated)}, as described above.")
     if rows:
         yield "\n".join([*rows, ""])
     for inner in command.list_commands(context) if isinstance(command, click.Group) else ():
         yield from _command(context, inner, f"{path} {inner}", described)
+
+
+def _usage(option: click.Option) -> str:
+    """Returns an option as it is typed, with its value or its choices, such as `--sync periodic|batch|off`."""
+    choices = "|".join(option.type.choices) if isinstance(option.type, click.Choice) else ""
+    value = option.metavar or choices
+    return ", ".join(f"`{name} {value}`" if value else f"`{name}`" for name in (*option.opts, *option.secondary_opts))
 
 
 def _text(text: str) -> str:

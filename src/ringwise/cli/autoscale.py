@@ -34,16 +34,18 @@ def _number(name: str, default: float, text: str) -> Callable[[F], F]:
 @_number("--interval-s", 10, "Seconds between two measurements.")
 @_number("--grow-after-s", 30, "How long the load must be high before nodes are added.")
 @_number("--shrink-after-s", 300, "How long the load must be low before a node is drained.")
-@_number("--cool-down-s", 60, "The pause after a change has ended.")
+@_number("--cool-down-s", 60, "How long the autoscaler waits after nodes have joined or left.")
 @click.option("--provider", type=click.Choice(["local", "kubernetes"]), default="local", help="What runs the nodes.")
 @click.option(
     "--data-dir",
     type=FOLDER,
     default=DIRECTORY,
-    help="For local: the directory of 'ringwise dev'.",
+    help="With the provider 'local', the directory of 'ringwise dev'.",
 )
-@click.option("--statefulset", default="ringwise", help="For kubernetes: the name of the StatefulSet.")
-@click.option("--namespace", default="default", help="For kubernetes: its namespace.")
+@click.option("--statefulset", default="ringwise", help="With the provider 'kubernetes', the name of the StatefulSet.")
+@click.option(
+    "--namespace", default="default", help="With the provider 'kubernetes', the namespace of the StatefulSet."
+)
 @click.option("--datacenter", metavar="NAME", help="Scale only this data centre. Needed if there are several.")
 @click.option("--dry-run", is_flag=True, help="Explain each decision, and change nothing.")
 @at_node

@@ -44,13 +44,14 @@ Results = dict[Member, dict[str, Any]]
     "directory", metavar="DIR", type=PathOrUrl(file_okay=False, readable=False, allow_dash=True, path_type=Path)
 )
 @click.option("--download", is_flag=True, help="DIR is on this machine, and the nodes send their files to it.")
-@click.option("--partial", is_flag=True, help="Go on without members that are down or fail.")
+@click.option("--partial", is_flag=True, help="Make the backup even if some members are down or fail.")
 @click.option("--incremental", is_flag=True, help="With s3://: upload only the files that the last backups there lack.")
 @click.option(
     "--keep",
     type=click.IntRange(min=1),
     metavar="N",
-    help="With --download or s3://: afterwards, keep only this cluster's last N complete backups, and N partial ones.",
+    help="After the backup, delete all but the last N complete and the last N partial backups of this cluster. This "
+    "needs --download or s3://.",
 )
 @click.option(
     "--keep-daily",

@@ -24,7 +24,7 @@ USAGE_COLUMNS = ("keys", "bytes", "requests")
 
 @click.group()
 def bucket() -> None:
-    """Namespaces, each with its own levels, policy and time to live."""
+    """Manage buckets, which are like Redis's databases, but have names and rules of their own."""
 
 
 def _rules(command: F) -> F:
@@ -33,57 +33,83 @@ def _rules(command: F) -> F:
         click.option(
             "--log",
             type=click.Choice(["on", "off"]),
-            help="Engine memory. With off, a node that crashes loses what was written since its last snapshot.",
+            help="Whether a bucket with the engine 'memory' logs its writes. With off, a node that crashes loses what "
+            "was written since its last snapshot.",
         ),
         click.option(
-            "--eviction", help="Engine memory: lru evicts the least recently used keys, lfu the least often used."
+            "--eviction",
+            help="Which keys a full bucket with the engine 'memory' evicts: the least recently used (lru), or the "
+            "least often used (lfu).",
         ),
         click.option(
-            "--max-mb", type=int, metavar="MIB", help="Engine memory: the limit on each node.  [default: 256]"
+            "--max-mb",
+            type=int,
+            metavar="MIB",
+            help="How much memory a bucket with the engine 'memory' may use on each node.  [default: 256]",
         ),
         click.option(
             "--conditions",
             type=click.Choice(["agreed", "ordered"]),
-            help="agreed: SET NX and scripts that write need a majority, as locks do. ordered: they follow their level, "
-            "for sessions and caches. Only an empty bucket can go back to agreed.",
+            help="How SET NX and scripts that write are decided. With 'agreed', they need a majority of the key's "
+            "copies, which makes them safe for locks. With 'ordered', they need only as many copies as their "
+            "consistency level asks for, which suits sessions and caches. Only an empty bucket can go back to "
+            "'agreed'.",
         ),
         click.option(
             "--atomic/--no-atomic",
             default=None,
-            help="MSET, DEL and MULTI are atomic at any level, and MGET is a snapshot. That needs majorities.",
+            help="Make MSET, DEL and MULTI atomic at every consistency level, and let MGET read all its keys at one "
+            "moment. These commands then need a majority of the copies of each key.",
         ),
         click.option(
             "--grouped/--no-grouped",
             default=None,
-            help="Of an empty bucket. All keys have the same owners, so transactions are fast; the bucket lives on N nodes only.",
+            help="Store all keys of the bucket on the same few nodes, one for each copy. Transactions are then fast, "
+            "but the bucket cannot outgrow these nodes. The bucket must be empty.",
         ),
-        click.option("--engine", help="Of an empty bucket: lsm, btree, or memory for a cache.  [default: lsm]"),
+        click.option(
+            "--engine",
+            help="The storage engine: lsm, btree, or memory for a cache. The bucket must be empty.  [default: lsm]",
+        ),
         click.option(
             "--quota-mb",
             type=click.IntRange(min=0),
             metavar="MIB",
-            help="When one copy of its data has this size, the bucket refuses writes that add data; 0: no quota.",
+            help="Refuse writes that add data once the bucket has this size, counting one copy of each key. 0 means no "
+            "quota.",
         ),
         click.option(
             "--ttl",
             type=click.IntRange(min=0),
             metavar="SECONDS",
-            help="Time to live of writes that name none; 0: for ever.",
+            help="The time to live of keys that are written without one. With 0, they do not expire.",
         ),
         click.option(
             "--cache-ms",
             type=click.IntRange(min=0),
             metavar="MS",
-            help="For so long, a node answers the same read again without asking others; 0: never.",
-        ),
-        click.option("--policy", help="What a read shows of concurrent writes: siblings; lww, the newest; merge:NAME."),
-        click.option("--level", help="The same for reads and writes, such as linearizable."),
-        click.option("--w", help="The same for writes."),
-        click.option(
-            "--r", help="Level of reads that name none: one, quorum, all, strong, a number of owners, or default."
+            help="For how long a node may repeat its answer to a read without asking other nodes again. 0 turns that "
+            "off.",
         ),
         click.option(
-            "--home", metavar="DATACENTER", help="All copies are in this data centre, so only its nodes vote."
+            "--policy",
+            help="What a read returns after concurrent writes of a key: all their values (siblings), the newest value "
+            "(lww), or the result of a merge function (merge:NAME).",
+        ),
+        click.option(
+            "--level", help="The default consistency level of both reads and writes, such as quorum or linearizable."
+        ),
+        click.option("--w", help="The default consistency level of writes. It takes the same values as --r."),
+        click.option(
+            "--r",
+            help="The default consistency level of reads: one, quorum, all, strong, or a number of copies. 'default' "
+            "removes the setting.",
+        ),
+        click.option(
+            "--home",
+            metavar="DATACENTER",
+            help="Keep all copies of the bucket in this data centre, so that its locks need not wait for the other "
+            "data centres.",
         ),
         click.option("--n", help="Copies of each key in each data centre: 3, or eu=3,us=2.  [default: as bucket 0]"),
     ):
@@ -92,7 +118,9 @@ def _rules(command: F) -> F:
 
 
 @bucket.command("list")
-@click.option("--all", "everything", is_flag=True, help="Also the numbers that have no keys and no rules.")
+@click.option(
+    "--all", "everything", is_flag=True, help="Also show the numbered buckets that have no keys and no rules."
+)
 @at_node
 @as_json
 def list_(everything: bool, node: NodeClient, as_json: bool) -> None:
@@ -128,7 +156,7 @@ def show(name: str, node: NodeClient, as_json: bool) -> None:
 @at_node
 @as_json
 def create(name: str, node: NodeClient, as_json: bool, **rules: str | int | None) -> None:
-    """Create bucket NAME; without effect where it is there with the same rules."""
+    """Create bucket NAME. If it exists already with the same rules, nothing changes."""
     print_result(as_json, _call(node, "CREATE", name, *_arguments(rules)), _print_rules)
 
 
@@ -138,7 +166,7 @@ def create(name: str, node: NodeClient, as_json: bool, **rules: str | int | None
 @at_node
 @as_json
 def set_(name: str, node: NodeClient, as_json: bool, **rules: str | int | None) -> None:
-    """Change rules of bucket NAME. If N changes, the cluster copies or deletes data."""
+    """Change rules of bucket NAME. If you change --n, the cluster copies or deletes data."""
     arguments = _arguments(rules)
     if not arguments:
         raise click.UsageError("give a rule to change, such as --n, --level, --policy, --ttl or --max-mb")
@@ -147,7 +175,7 @@ def set_(name: str, node: NodeClient, as_json: bool, **rules: str | int | None) 
 
 @bucket.command()
 @click.argument("name")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @at_node
 def drop(name: str, yes: bool, node: NodeClient) -> None:
     """Drop bucket NAME with all its keys. For some hours, 'ringwise undo' can bring it back."""

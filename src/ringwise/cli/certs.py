@@ -27,7 +27,12 @@ def _file_name(text: str) -> str:
 @click.argument("directory", type=FOLDER)
 @click.option("--host", "hosts", multiple=True, metavar="HOST", help="Address or name of the node; may be repeated.")
 @click.option(
-    "--name", default="node", show_default=True, type=_file_name, metavar="NAME", help="Of the node's two files."
+    "--name",
+    default="node",
+    show_default=True,
+    type=_file_name,
+    metavar="NAME",
+    help="The name for the files of the node's certificate and key.",
 )
 def certs(directory: Path, hosts: tuple[str, ...], name: str) -> None:
     """Make an authority for development, and a node's certificate signed by it.

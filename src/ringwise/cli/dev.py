@@ -73,7 +73,13 @@ def _node_number(text: str) -> int:
     type=click.IntRange(1, len(DATACENTERS)),
     help="How many data centres, for a new cluster: three nodes each.",
 )
-@click.option("--latency-ms", type=LATENCY_MS, default=40, show_default=True, help="Between data centres, each way.")
+@click.option(
+    "--latency-ms",
+    type=LATENCY_MS,
+    default=40,
+    show_default=True,
+    help="The simulated delay between data centres, in each direction.",
+)
 @_DIRECTORY
 @as_json
 @click.pass_context
@@ -143,28 +149,31 @@ _subcommand("add", "Start one more node, which joins the cluster and gets its sh
 _subcommand("remove", "Let a node hand its data over to the others and leave; wait until it has left.", _NODE)
 _subcommand(
     "partition",
-    "Cut a node off from the others; clients still reach it. A restart heals it.\n\n"
-    "In both directions its connections to them end at once. In one, what is sent in that direction vanishes while they stand, "
-    "and they end after ten seconds, as TCP gives them up; new ones cannot be made.",
+    "Cut a node off from the other nodes, while clients still reach it.\n\n"
+    "The cut lasts until 'ringwise dev heal', or until the node restarts. By default, its connections to the others end at "
+    "once. With --direction in or out, the messages in that direction vanish, and the connections end after ten seconds, "
+    "when TCP gives them up. No new connection can be made.",
     _NODE,
     click.option(
         "--direction",
         type=click.Choice(DIRECTIONS),
         default="both",
         show_default=True,
-        help="What is lost: what the others send it (in), what it sends (out), or both.",
+        help="Which messages are lost: those to the node (in), those from it (out), or both.",
     ),
 )
 _subcommand(
     "heal",
-    "Join a node that was cut off to the others again; without NODE, all.",
+    "Reconnect a node that was cut off from the others. Without NODE, reconnect all nodes.",
     click.argument("node", type=_node_number, required=False),
 )
 _subcommand(
     "wan",
     "Show or change the network between the data centres.",
-    click.option("--cut", is_flag=True, help="Let nothing cross it, until 'ringwise dev heal'."),
-    click.option("--latency-ms", type=LATENCY_MS, help="Each way, from now on."),
+    click.option("--cut", is_flag=True, help="Cut the network between the data centres, until 'ringwise dev heal'."),
+    click.option(
+        "--latency-ms", type=LATENCY_MS, help="Set the simulated delay between data centres, in each direction."
+    ),
 )
 
 

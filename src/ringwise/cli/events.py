@@ -20,7 +20,10 @@ TIMEOUT_S = 10.0  # the voters have to agree
 @at_node
 @as_json
 def events(letters: str | None, node: NodeClient, as_json: bool) -> None:
-    """Show or set the key events of the whole cluster: LETTERS as in Redis's notify-keyspace-events, such as KEA, or off."""
+    """Show or set the keyspace notifications of the whole cluster.
+
+    LETTERS are those of Redis's notify-keyspace-events, such as KEA, or 'off'.
+    """
     if letters is not None:
         node.call("CONFIG", "SET", SETTING, "" if letters == "off" else letters, timeout_s=TIMEOUT_S)
     setting = cast("dict[bytes, bytes]", node.call("CONFIG", "GET", SETTING))[SETTING.encode()].decode()

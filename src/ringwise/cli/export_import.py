@@ -60,7 +60,7 @@ _level = click.option("--level", default="strong", show_default=True, help="Cons
     "server",
     type=click.Choice(list(SERVERS)),
     metavar="SERVER",
-    help=f"Write an RDB file for the last of these releases that is not newer than yours: {', '.join(SERVERS)}.",
+    help=f"Write an RDB file for this server: {', '.join(SERVERS)}. Choose the newest one that is not newer than your server.",
 )
 @click.option(
     "--database",
@@ -77,7 +77,7 @@ def export(
 ) -> int:
     """Write all buckets, keys and libraries of functions as JSON Lines or as an RDB file, to FILE or to stdout.
 
-    Exit code 3: the RDB file is written, but lacks something that its server has no place for.
+    Exit code 3 means that the RDB file was written, but lacks data that the chosen server cannot store.
     """
     if chosen and not server:
         raise click.UsageError("--database needs --rdb")
@@ -149,7 +149,7 @@ def _output(file: str) -> Iterator[IO[bytes]]:
 @click.command("import")
 @click.argument("origin", metavar="SOURCE")
 @click.option("--follow", is_flag=True, help="Go on copying what changes in Redis, until Ctrl-C or SIGTERM.")
-@click.option("--replace", is_flag=True, help="The source also wins over keys that were changed in the cluster.")
+@click.option("--replace", is_flag=True, help="Also overwrite keys that were changed in the cluster.")
 @click.option("--compare-only", is_flag=True, help="Change nothing; only list what differs or would be left out.")
 @click.option("--list-all", is_flag=True, help=f"List all keys that differ, not only {LISTED_MAX}.")
 @click.option(
@@ -158,7 +158,7 @@ def _output(file: str) -> Iterator[IO[bytes]]:
     type=FILE,
     default="ringwise-import.db",
     show_default=True,
-    help="Remembers the keys that came from Redis, for the next run.",
+    help="The file that records which keys came from Redis, for the next run of the import.",
 )
 @click.option("--source-tls-ca", type=FILE, help="The authority that signed the certificate of Redis.")
 @click.option("--source-master", metavar="NAME", help="The master to import, if SOURCE is a Sentinel of several.")
@@ -185,7 +185,8 @@ def import_(
     A node of a Redis Cluster stands for the whole cluster, and a Sentinel for its master.
     The password of Redis may also be in REDISCLI_AUTH. Run the command again to catch up with Redis.
 
-    Exit code 0: all keys and libraries are equal. 3: some are left out, or there is a warning. 4: some differ.
+    The exit code is 0 if all keys and function libraries equal those of the source. It is 3 if some were skipped or there is
+    a warning, and 4 if some differ.
     """
     if not origin:
         raise click.UsageError("SOURCE is empty; name a URL, a file, or - for stdin")

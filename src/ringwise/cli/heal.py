@@ -40,8 +40,8 @@ def setting_text(delay_s: int) -> str:
 def heal(delay: int | None, node: NodeClient, as_json: bool) -> None:
     """Let the cluster give up a machine that is down for DELAY, such as 30m, and refill members that come back empty.
 
-    'off' ends that. Without DELAY, it shows the setting. Writes that only that machine has acknowledged, at the level `one`,
-    may be lost.
+    'ringwise heal off' turns healing off. Without DELAY, the command shows the setting. Writes at the level `one` may be
+    lost if only the machine that is given up had acknowledged them.
     """
     reply = node.json("RW.MEMBERS", "STATUS")
     if "heal_after_s" not in reply:

@@ -22,7 +22,10 @@ NOT_FOUND = 3
 SIBLINGS = 4
 
 _level = click.option(
-    "--level", default="", metavar="LEVEL", help="one, quorum, all, strong, linearizable, or r=<n>,w=<n>."
+    "--level",
+    default="",
+    metavar="LEVEL",
+    help="The consistency level: one, quorum, all, strong, linearizable, or r=<n>,w=<n>.",
 )
 
 
@@ -62,11 +65,21 @@ def get(key: str, level: str, bucket: str, node: NodeClient, as_json: bool) -> N
 @click.command()
 @click.argument("key")
 @click.argument("value")
-@click.option("--context", default="", help="What get has shown: the put replaces exactly that.")
-@click.option("--if-current", is_flag=True, help="Refuse where KEY was written or deleted after the context was read.")
-@click.option("--ttl", type=click.IntRange(min=1), metavar="SECONDS", help="It expires after so long.")
-@click.option("--type", "content_type", default="", metavar="MIME", help="Its content type.")
-@click.option("--flags", type=click.IntRange(0, 2**32 - 1), help="A number to keep with it.")
+@click.option(
+    "--context",
+    default="",
+    help="The context that 'ringwise get' has printed. The put then replaces only the values which that read returned.",
+)
+@click.option(
+    "--if-current",
+    is_flag=True,
+    help="Refuse the write if KEY was written or deleted after the read that printed --context.",
+)
+@click.option(
+    "--ttl", type=click.IntRange(min=1), metavar="SECONDS", help="Let the key expire after this many seconds."
+)
+@click.option("--type", "content_type", default="", metavar="MIME", help="The content type of the value.")
+@click.option("--flags", type=click.IntRange(0, 2**32 - 1), help="A number to store with the value.")
 @_level
 @in_bucket
 @at_node
@@ -103,7 +116,11 @@ def put(
 
 @click.command()
 @click.argument("key")
-@click.option("--context", default="", help="What get has shown: exactly that is deleted.")
+@click.option(
+    "--context",
+    default="",
+    help="The context that 'ringwise get' has printed. Only the values which that read returned are deleted.",
+)
 @_level
 @in_bucket
 @at_node

@@ -21,17 +21,23 @@ ABORT = "ringwise abort takes it back"
 MEMBER_OR_MACHINE = "name one member, or give --machine"
 
 whole_machine = click.option(
-    "--machine", metavar="NAME", help="All members of this machine, by the host or rack that 'ringwise status' shows."
+    "--machine",
+    metavar="NAME",
+    help="Apply the command to all members of this machine. 'ringwise status' shows the names of the machines.",
 )
 
 
 @click.command()
-@click.option("--add", type=click.IntRange(1), metavar="N", help="N more nodes of weight 1.")
-@click.option("--leave", multiple=True, metavar="NAME", help="This member leaves. May be repeated.")
+@click.option("--add", type=click.IntRange(1), metavar="N", help="Plan for N more nodes of weight 1.")
+@click.option("--leave", multiple=True, metavar="NAME", help="Plan for this member to leave. May be repeated.")
 @click.option(
-    "--weight", type=(str, str), multiple=True, metavar="NAME W", help="This member gets weight W. May be repeated."
+    "--weight",
+    type=(str, str),
+    multiple=True,
+    metavar="NAME W",
+    help="Plan for this member to get weight W. May be repeated.",
 )
-@click.option("--regroup", is_flag=True, help="What 'ringwise regroup' would move.")
+@click.option("--regroup", is_flag=True, help="Show what 'ringwise regroup' would move.")
 @at_node
 @as_json
 def plan(
@@ -75,9 +81,16 @@ def leave(name: str | None, node: NodeClient, as_json: bool, machine: str | None
 @click.command()
 @click.argument("name", required=False)
 @whole_machine
-@click.option("--datacenter", multiple=True, metavar="NAME", help="All members of this data centre. May be repeated.")
-@click.option("--force", is_flag=True, help="Needs no vote, if too few voters are left.")
-@click.option("--drop-bucket", multiple=True, metavar="NAME", help="Drops this bucket, which has no copy elsewhere.")
+@click.option(
+    "--datacenter", multiple=True, metavar="NAME", help="Remove all members of this data centre. May be repeated."
+)
+@click.option("--force", is_flag=True, help="Remove the data centre even if too few members are left to vote on that.")
+@click.option(
+    "--drop-bucket",
+    multiple=True,
+    metavar="NAME",
+    help="Drop this bucket, because some of its keys have no copy outside the removed data centre.",
+)
 @at_node
 @as_json
 def remove(
@@ -91,7 +104,7 @@ def remove(
 ) -> None:
     """Remove member NAME, or a whole machine, which is down for good. The others copy its slots from one another.
 
-    What was acknowledged by fewer than a majority may be lost with it.
+    A write may be lost with it if fewer than a majority of its copies had acknowledged that write.
     """
     if machine is not None and not (name or datacenter or force or drop_bucket):
         text = f"is removed, and the others copy its slots; {WATCH}"
@@ -143,10 +156,11 @@ def rack(rack: str, names: tuple[str, ...], node: NodeClient, as_json: bool) -> 
 @at_node
 @as_json
 def regroup(node: NodeClient, as_json: bool) -> None:
-    """Move slots so that a cluster that has grown has few sets of owners.
+    """Move slots so that fewer combinations of nodes hold all copies of a key.
 
-    Then three nodes that fail rarely have all copies of a key. It also merges short ranges of slots, which shortens
-    the map of cluster clients. 'ringwise plan --regroup' shows what would move.
+    Run this after the cluster has grown. Three failed nodes are then less likely to take all copies of some keys.
+    Regrouping also shortens the slot map that cluster clients read.
+    'ringwise plan --regroup' shows what would move.
     """
     text = f"slots move to few sets of owners; {WATCH}, and ringwise abort stops it"
     _change(node, as_json, text, "REGROUP", timeout_s=PLAN_TIMEOUT_S)
@@ -157,7 +171,10 @@ def regroup(node: NodeClient, as_json: bool) -> None:
 @at_node
 @as_json
 def pace(keys: int, node: NodeClient, as_json: bool) -> None:
-    """Let each node copy at most KEYS keys a second, also in a change that is under way. With 0, the settings count again."""
+    """Limit each node to copying KEYS keys a second when slots move.
+
+    The limit also applies to moves that are under way. 0 removes it, so that only the nodes' own limits apply.
+    """
     text = f"each node copies at most {keys:,} keys a second" if keys else "the settings of each node count again"
     _change(node, as_json, text, "PACE", str(keys))
 

@@ -62,7 +62,7 @@ def at_node(command: Callable[..., object]) -> Callable[..., object]:
         ),
         click.option("--password-file", type=FILE, envvar="RINGWISE_PASSWORD_FILE", help="File with the password."),
         click.option("--password", envvar="RINGWISE_PASSWORD", hidden=True),
-        click.option("--user", default="", envvar="RINGWISE_USER", metavar="NAME", help="The user of that password."),
+        click.option("--user", default="", envvar="RINGWISE_USER", metavar="NAME", help="The user to log in as."),
         click.option(
             "--port",
             cls=PortOption,

@@ -82,15 +82,20 @@ def command_line(options: Iterable[click.Parameter], values: Mapping[str, object
 def protecting(command: F) -> F:
     """Adds the options --password-file, --admin-password-file and --tls-… to a command that starts a node."""
     password_file = click.option(
-        "--password-file", type=FILE, help="Clients and members need a password: one a line, or its argon2 hash."
+        "--password-file",
+        type=FILE,
+        help="A file with the passwords that clients and other nodes may log in with. Each line is a password, or "
+        "its argon2 hash.",
     )
     admin_password_file = click.option(
         "--admin-password-file",
         type=FILE,
-        help="Only these passwords may change members, buckets and users, back up, restore, recover, compact and run MONITOR. "
-        "Members need one, too.",
+        help="A file with the admin passwords. Only an admin may then change members, buckets and users, or run "
+        "backup, restore, recover, compact and MONITOR. Other nodes need an admin password too.",
     )
-    certificate = click.option("--tls-cert", type=FILE, help="TLS on every port: the node's certificate (PEM).")
-    key = click.option("--tls-key", type=FILE, help="The certificate's key.")
+    certificate = click.option(
+        "--tls-cert", type=FILE, help="The node's certificate (PEM). With it, every port uses TLS."
+    )
+    key = click.option("--tls-key", type=FILE, help="The private key of the TLS certificate.")
     authority = click.option("--tls-ca", type=FILE, help="The authority that has signed all members' certificates.")
     return password_file(admin_password_file(certificate(key(authority(command)))))

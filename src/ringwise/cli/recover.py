@@ -42,23 +42,30 @@ UNDONE = "A key that was deleted meanwhile may come back, and a lock that is hel
 @click.option(
     "--data-dir",
     type=NonEmptyPath(exists=True, file_okay=False, path_type=Path),
-    help="Instead: let the stopped node of this directory go on without its lost commit log or lost records.",
+    help="Recover one stopped node instead of the cluster. The node with this directory can then start without its "
+    "lost commit log or lost records.",
 )
-@click.option("--force", is_flag=True, help="With --data-dir: also if other members could fill the node.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="With --data-dir, recover the node even if it could copy its data from other members instead.",
+)
 @click.option(
     "--snapshot",
     is_flag=True,
-    help="With --data-dir: all members were put back to snapshots, so let this one accept the older state of the others.",
+    help="With --data-dir, let this node accept the older state of the other members. Use this after all members were "
+    "put back to snapshots of their disks.",
 )
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @at_node
 @as_json
 def recover(
     data_dir: Path | None, force: bool, yes: bool, node: NodeClient, as_json: bool, snapshot: bool = False
 ) -> None:
-    """Go on without all members that are down, even if they are the majority. Says what may be lost, and asks.
+    """Let the cluster continue without the members that are down, even if they are the majority.
 
-    The node that is asked, and the members that it reaches, become the whole cluster. The others can never come back.
+    The command says what may be lost, and asks for confirmation. The node that you connect to, and the members that it
+    reaches, then become the whole cluster. The other members can never come back.
     """
     if force and data_dir is None:
         raise click.UsageError("--force is for --data-dir")

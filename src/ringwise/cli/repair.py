@@ -20,8 +20,10 @@ COUNTERS = ("comparisons", "equal", "unanswered", "differing", "received", "sent
 
 
 @click.command()
-@click.option("--slot", type=click.IntRange(0, SLOTS - 1), help="Only this slot, of which the node must own a copy.")
-@click.option("--watch", is_flag=True, help="Wait for the end of the round.")
+@click.option(
+    "--slot", type=click.IntRange(0, SLOTS - 1), help="Repair only this slot. The node must own a copy of it."
+)
+@click.option("--watch", is_flag=True, help="Wait until the repair has ended.")
 @at_node
 @as_json
 def repair(slot: int | None, watch: bool, node: NodeClient, as_json: bool) -> None:

@@ -17,9 +17,10 @@ from ringwise.cli.output import print_result
 @at_node
 @as_json
 def replace(old: str | None, node: NodeClient, as_json: bool, machine: str | None = None) -> None:
-    """Give the data of member OLD up for lost, so that an empty node named OLD takes its place.
+    """Declare the data of member OLD lost, so that an empty node named OLD can take its place.
 
-    OLD, or the whole machine, must be down. What was acknowledged by fewer than a majority may be lost with it.
+    OLD, or the whole machine, must be down. A write may be lost with it if fewer than a majority of its copies had
+    acknowledged that write.
     """
     if machine is not None and old is None:
         outcome = (

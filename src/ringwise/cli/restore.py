@@ -79,7 +79,7 @@ def _share_in(_context: click.Context, _option: click.Parameter, text: str | Non
 
 @click.command()
 @click.argument("source", metavar="DIR", type=SOURCE)
-@click.option("--partial", is_flag=True, help="Go on although the snapshots of some members are missing.")
+@click.option("--partial", is_flag=True, help="Restore the backup even if it lacks the snapshots of some members.")
 @click.option(
     "--before",
     metavar="TIME",
@@ -93,10 +93,17 @@ def _share_in(_context: click.Context, _option: click.Parameter, text: str | Non
     help="Restore only the I-th of N shares, such as 2/4. Run the command for each share, on a machine of its own.",
 )
 @click.option("--bucket", metavar="NAME", help="Restore only this bucket, into a running cluster.")
-@click.option("--as", "target", metavar="NAME", help="The name that the bucket gets.  [default: its own]")
-@click.option("--replace", is_flag=True, help="With --bucket: the backup also wins over keys that the bucket has now.")
+@click.option("--as", "target", metavar="NAME", help="Restore the bucket under this name.  [default: its own]")
 @click.option(
-    "--merge", is_flag=True, help="With --bucket: keep both in such keys. Collections unite, and counters add up."
+    "--replace",
+    is_flag=True,
+    help="With --bucket, overwrite keys that exist already with their values from the backup.",
+)
+@click.option(
+    "--merge",
+    is_flag=True,
+    help="With --bucket, merge the backup into keys that exist already. Collections get the members of both, and "
+    "counters add up.",
 )
 @at_node
 @as_json
@@ -118,8 +125,8 @@ def restore(
     It may also be an archive of 'ringwise backup -', or - for one on stdin.
     The files of an archive or a URL pass through $TMPDIR. An interrupted restore goes on where it has stopped.
 
-    With --bucket, exit code 3 means that some keys are left out, and 4 that some were written in the cluster, and have stayed so:
-    see --merge.
+    With --bucket, exit code 3 means that some keys were not restored. Exit code 4 means that some keys existed already, and
+    have kept their values; see --merge.
     """
     mode = mode_of(replace, merge)
     if bucket is None and (target is not None or replace):

@@ -14,8 +14,8 @@ from ringwise.core.cluster.ring import SLOTS, slot_of
 
 
 @click.command()
-@click.option("--key", help="Where this key lives.")
-@click.option("--slot", type=click.IntRange(0, SLOTS - 1), help="Who owns this slot.")
+@click.option("--key", help="Show which nodes store this key.")
+@click.option("--slot", type=click.IntRange(0, SLOTS - 1), help="Show which nodes own this slot.")
 @at_node
 @as_json
 def ring(key: str | None, slot: int | None, node: NodeClient, as_json: bool) -> None:

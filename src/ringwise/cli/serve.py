@@ -162,12 +162,12 @@ PORT = click.IntRange(1, 65535)
     is_eager=True,
     expose_value=False,
     callback=_read_config,
-    help="TOML file with any of these options as keys.",
+    help="A TOML file that sets any of these options, with their names as keys.",
 )
 @click.option(
     "--data-dir",
     type=FOLDER,
-    help="Where this node keeps everything.  [default: data/NAME, and data/n1 without --name]",
+    help="The directory for all data of this node.  [default: data/NAME, and data/n1 without --name]",
 )
 @click.option(
     "--name",
@@ -179,57 +179,61 @@ PORT = click.IntRange(1, 65535)
     "--host",
     default="127.0.0.1",
     show_default=True,
-    help="Address or name to listen on. 0.0.0.0 means all IPv4 addresses, and :: all IPv6 addresses. Several stand "
-    "with commas, as in 0.0.0.0,:: for both families. Other nodes use the first.",
+    help="The address or name to listen on. 0.0.0.0 means all IPv4 addresses, and :: all IPv6 addresses. Separate "
+    "several addresses with commas; other nodes then use the first.",
 )
-@click.option("--port", cls=PortOption, type=PORT, default=CLIENT_PORT, show_default=True, help="Redis protocol.")
-@click.option("--http-port", type=PORT, default=HTTP_PORT, show_default=True, help="HTTP.")
-@click.option("--peer-port", type=PORT, default=PEER_PORT, show_default=True, help="Other nodes.")
+@click.option(
+    "--port", cls=PortOption, type=PORT, default=CLIENT_PORT, show_default=True, help="The port for Redis clients."
+)
+@click.option("--http-port", type=PORT, default=HTTP_PORT, show_default=True, help="The port for HTTP.")
+@click.option("--peer-port", type=PORT, default=PEER_PORT, show_default=True, help="The port for the other nodes.")
 @click.option(
     "--cluster-port",
     type=PORT,
     show_default=f"--port + {CLUSTER_PORT - CLIENT_PORT}",
-    help="Redis protocol for clients in cluster mode, which ask every node and add up.",
+    help="The port for Redis clients in cluster mode.",
 )
 @click.option(
     "--sentinel-port",
     type=PORT,
-    help="One more port for clients that ask a sentinel, such as 26379. Its subscribers get only Sentinel's events, "
-    "which Lettuce's MasterReplica needs.",
+    help="An extra port, such as 26379, for clients that expect a Redis Sentinel. Subscribers on this port get only "
+    "Sentinel's events, as Lettuce's MasterReplica requires.",
 )
 @click.option(
     "--advertise",
     type=_host_and_any_port,
     metavar="HOST[:PORT]",
-    show_default="--host; behind a wildcard, the address from which this machine reaches a seed, or that of its name",
-    help="Where other nodes reach the peer port.",
+    show_default="--host. If that is a wildcard, the address from which this machine reaches a node of --join, or the address "
+    "of its host name",
+    help="The address at which other nodes reach the peer port.",
 )
 @click.option(
     "--advertise-clients",
     type=_host_and_any_port,
     metavar="HOST[:PORT]",
     show_default="the host of --advertise, and --port",
-    help="Where clients reach --port, if they come through a port mapping.",
+    help="The address at which clients reach --port, if they come through a port mapping.",
 )
 @click.option(
     "--advertise-http-port",
     type=PORT,
-    show_default="moved as far as --advertise-clients moves --port",
-    help="Where clients reach --http-port.",
+    show_default="--http-port, shifted by as much as --advertise-clients shifts --port",
+    help="The port at which clients reach --http-port through a port mapping.",
 )
 @click.option(
     "--advertise-cluster-port",
     type=PORT,
-    show_default="moved in the same way",
-    help="Where clients reach --cluster-port.",
+    show_default="--cluster-port, shifted by as much as --advertise-clients shifts --port",
+    help="The port at which clients reach --cluster-port through a port mapping.",
 )
 @click.option(
     "--join",
     multiple=True,
     callback=_seeds,
     metavar="HOST:PORT,…",
-    help="The seeds: peer addresses of nodes, which may include this one. An empty node waits until one admits it. "
-    "If all seeds are empty, they found one cluster, once --expect nodes with the same seeds are up.",
+    help="The peer addresses of some nodes of the cluster, which may include this node. A new node waits until one of "
+    "them admits it. If all of them are new too, they found a cluster as soon as --expect nodes with the same "
+    "list are up.",
 )
 @click.option(
     "--processes",
@@ -243,38 +247,42 @@ PORT = click.IntRange(1, 65535)
     type=click.IntRange(0, 86_400),
     default=HANG_TIMEOUT_S,
     show_default=True,
-    help="With --processes: restart a process whose event loop has stood still for so long; 0: never.",
+    help="With --processes, restart a process that has hung for this many seconds. 0 turns that off.",
 )
 @click.option(
     "--rejoin/--no-rejoin",
     default=True,
     show_default=True,
-    help="With --processes: if all members of this machine have left, the next start adds new ones. Otherwise it ends at once.",
+    help="With --processes, this says what a machine does at its start if all its members have left the cluster. It "
+    "joins again with new members, or with --no-rejoin it exits.",
 )
 @protecting
 @click.option(
     "--insecure",
     is_flag=True,
-    help="Listen beyond this machine without a password, where everybody on the network is trusted.",
+    help="Accept connections from other machines without a password. Use this only if you trust everybody on the "
+    "network.",
 )
 @click.option(
     "--allow-host",
     multiple=True,
     callback=_host_names,
     metavar="NAME,…",
-    help="Without a password: further names that HTTP requests may have as Host and Origin.",
+    help="Further host names under which HTTP clients may reach a node that has no password. The node checks the "
+    "headers Host and Origin against them.",
 )
 @click.option(
     "--sync",
     type=click.Choice(SYNC_MODES),
     default="periodic",
     show_default=True,
-    help="When the log reaches the disk: every second, before each answer, or when the system likes.",
+    help="When writes are synced to disk: every second (periodic), before each reply (batch), or when the operating "
+    "system chooses (off).",
 )
 @click.option(
     "--level",
     show_default="quorum; local_quorum with several data centres",
-    help="Consistency where a request names none.",
+    help="The consistency level of requests that do not choose one.",
 )
 @click.option(
     "--replicas",
@@ -288,103 +296,117 @@ PORT = click.IntRange(1, 65535)
     type=click.FloatRange(0, WEIGHT_MAX, min_open=True),
     default=1.0,
     show_default=True,
-    help="Capacity of this node beside the others': its virtual nodes, and so its share of the keys.",
+    help="The capacity of this node relative to the others. With weight 2, it stores twice as many keys as a node of "
+    "weight 1.",
 )
 @click.option(
-    "--rack", default="", metavar="RACK", help="Copies of a key stay in different racks while there are enough."
+    "--rack",
+    default="",
+    metavar="RACK",
+    help="The rack or zone of this node. The copies of a key are kept in different racks, if there are enough racks.",
 )
 @click.option(
     "--datacenter",
     type=_member_name,
     metavar="NAME",
-    help="Each data centre has its own copies of all keys. It cannot be changed after the first start.",
+    help="The data centre of this node, which cannot be changed after its first start. Each data centre has its own "
+    "copies of all keys.",
 )
 @click.option(
     "--expect",
     type=click.IntRange(1, 1000),
     default=1,
     show_default=True,
-    help="Writes are refused until the cluster has so many members.",
+    help="Refuse writes until the cluster has this many members.",
 )
 @click.option(
     "--heal-after",
     type=_healing_delay,
     metavar="DELAY",
-    help="At each start, do what 'ringwise heal' does with this delay, such as 30m, or with 'off'. Healing may lose writes "
-    "at the level `one`.  [default: the cluster keeps its setting]",
+    help="Let the cluster give up a machine that has been down for this long, such as 30m, or never with 'off'. Each "
+    "start sets this, as 'ringwise heal' does. Writes at the level `one` may be lost with the machine.  [default: "
+    "the cluster keeps its setting]",
 )
 @click.option(
     "--membership",
     type=click.Choice(MEMBERSHIPS),
     show_default="lan; wan with --datacenter",
-    help="How soon a silent member is suspected: for one machine, one data centre, or several.",
+    help="The kind of network, which decides how soon a silent member is suspected to be down: one machine (local), "
+    "one data centre (lan), or several (wan).",
 )
 @click.option(
     "--memtable-mb",
     type=click.IntRange(1, 4096),
     default=default_memtable_mb,
     show_default="a 32nd of the machine's memory, at most 512",
-    help="Writes held in memory before they are flushed.",
+    help="The memory for recent writes that have not been flushed to the storage engine yet.",
 )
 @click.option(
     "--cache-mb",
     type=click.IntRange(1, 1 << 20),
     default=default_cache_mb,
     show_default="a 16th of the machine's memory",
-    help="Records kept in memory.",
+    help="The memory for caching stored data.",
 )
 @click.option(
     "--reserve-mb",
     type=click.IntRange(16, 1 << 30),
-    help="Free space on the disk below which growth is refused, and into which compactions are fitted. The next flush comes "
-    "on top.  [default: what the compactions need, at most a sixth of the file system]",
+    help="The disk space that the node keeps free for compactions, in addition to the space for its next flush. With "
+    "less free space, the disk counts as full.  [default: what the compactions need, at most a sixth of the file "
+    "system]",
 )
 @click.option(
     "--hints-max",
     type=click.IntRange(0, 1 << 30),
     default=1_000_000,
     show_default=True,
-    help="Keys that a node keeps for others that are away, some 300 bytes of memory each.",
+    help="For how many keys the node remembers that an absent node has missed a write. Each takes about 300 bytes of "
+    "memory.",
 )
 @click.option(
     "--repair-interval-s",
     type=click.IntRange(0, 86_400),
     default=10,
     show_default=True,
-    help="Seconds between two comparisons with all peers; 0: none but those of 'ringwise repair'.",
+    help="How often, in seconds, the node compares its data with the other nodes and repairs differences. With 0, only "
+    "'ringwise repair' does that.",
 )
 @click.option(
     "--undo-minutes",
     type=click.IntRange(0, 30 * 24 * 60),
     default=360,
     show_default=True,
-    help="For so long, 'ringwise undo' can bring back a flushed or dropped bucket; 0: its data are erased at once.",
+    help="For how many minutes 'ringwise undo' can bring back a flushed or dropped bucket. With 0, its data are erased "
+    "at once.",
 )
 @click.option("--key-bytes-max", type=click.IntRange(1, 16384), help="Longest key.  [default: 16384]")
 @click.option("--value-bytes-max", type=click.IntRange(1, 64 << 20), help="Longest value.  [default: 16777216]")
 @click.option(
     "--collection-bytes-max",
     type=click.IntRange(1, 1 << 60),
-    help="Largest set, hash, list, sorted set or stream. Without it, the disk is the limit, and 32 MiB in memory buckets.",
+    help="The largest size of a set, hash, list, sorted set or stream. Without this option, the limit is the disk, or "
+    "32 MiB in a bucket with the engine 'memory'.",
 )
 @click.option(
     "--script-ms-max",
     type=click.IntRange(10, 60_000),
     default=5_000,
     show_default=True,
-    help="Processor time for a script. Commands on the keys of its group wait meanwhile.",
+    help="The most processor time that one script may take. While it runs, commands on its keys, and on others with "
+    "the same hash tag, wait.",
 )
 @click.option(
     "--tcp-keepalive-s",
     type=click.IntRange(0, KEEPALIVE_S_MAX),
-    help="Probe a silent Redis client after so many seconds, which also keeps its connection open at a load balancer; 0: never.  "
+    help="Send a TCP keepalive to a Redis client after this many seconds of silence, which also keeps its connection "
+    "open at a load balancer. 0 turns that off.  "
     f"[default: {KEEPALIVE_S}]",
 )
 @click.option(
     "--idle-timeout-s",
     type=click.IntRange(0, IDLE_TIMEOUT_S_MAX),
-    help="Close a Redis client that has been idle for so many seconds, unless it waits for a reply or for messages; 0: never.  "
-    "[default: 0]",
+    help="Disconnect a Redis client that has been idle for this many seconds, unless it waits for a reply or for "
+    "messages. 0 turns that off.  [default: 0]",
 )
 @click.option(
     "--redirects/--no-redirects",
@@ -395,26 +417,26 @@ PORT = click.IntRange(1, 65535)
 @click.option(
     "--standalone",
     is_flag=True,
-    help="--port says that it is a single server, for libraries that detect cluster mode and then refuse MGET and databases "
-    "(StackExchange.Redis). Cluster clients can still begin there.",
+    help="Present the node as a single Redis on --port. This helps libraries, such as StackExchange.Redis, that refuse "
+    "MGET and databases when they detect a cluster. Cluster clients can still connect to --port first.",
 )
 @click.option(
     "--hide-cluster",
     is_flag=True,
-    help="As --standalone, and --port also refuses CLUSTER as a single Redis does, for programs that name their keys "
-    "differently in a cluster (JuiceFS). Cluster clients have to begin at the cluster port.",
+    help="Like --standalone, but also refuse the command CLUSTER on --port. This helps programs, such as JuiceFS, that "
+    "name their keys differently in a cluster. Cluster clients must then connect to the cluster port.",
 )
 @click.option(
     "--multi/--no-multi",
     default=True,
     show_default=True,
-    help="Serve MULTI. One that cannot be a single transaction runs in pieces.",
+    help="Accept MULTI. A MULTI that cannot be one transaction is split into several, and is then not atomic.",
 )
 @click.option(
     "--idle-at-end",
     is_flag=True,
-    help="When this node has left or was removed, idle until it is stopped, for Docker, which would start it again for ever. "
-    "It has no effect with --processes.",
+    help="Stay idle instead of exiting when this node has left the cluster or was removed, so that Docker does not "
+    "restart it for ever. This has no effect with --processes.",
 )
 @click.option("--debug-commands", is_flag=True, help="Serve DEBUG SLEEP, for tests of clients.")
 @click.option("--own-http-port", type=PORT, hidden=True)
@@ -439,11 +461,11 @@ def serve(
 ) -> None:
     """Run one node, or one for each core.
 
-    On an empty directory it founds a cluster of its own, or, with --join, finds its cluster. A directory that belongs to a
-    cluster already goes on there, under the name that it has. SIGHUP reads passwords and certificates again.
+    With an empty data directory, the node founds a new cluster, or with --join it joins one. With a directory that has been
+    used before, it returns to its cluster under its old name. SIGHUP makes it read passwords and certificates again.
 
-    Each option can be a variable: --data-dir is RINGWISE_SERVE_DATA_DIR. The command line wins over variables, and these
-    win over --config.
+    You can set each option as an environment variable, such as RINGWISE_SERVE_DATA_DIR for --data-dir. The command line
+    overrides the variables, and the variables override --config.
     """
     _warn_of_unknown_variables(ctx.command)
     cluster_port = cluster_port or port + CLUSTER_PORT - CLIENT_PORT

@@ -34,12 +34,19 @@ NOT_KEPT = (
 @click.argument("number", required=False, type=click.IntRange(min=1))
 @click.option("--list", "only_lists", is_flag=True, help="Show the flushes that can be undone, with their numbers.")
 @click.option("--bucket", metavar="NAME", help="Only this bucket. Without NUMBER, its last flush is taken.")
-@click.option("--as", "target", metavar="NAME", help="With --bucket: the name that it gets.  [default: its own]")
-@click.option("--replace", is_flag=True, help="The old values also win over keys that were written since.")
-@click.option("--merge", is_flag=True, help="Keep both in such keys: collections unite, and counters add up.")
-@click.option("--partial", is_flag=True, help="Go on although acknowledged writes may be missing.")
+@click.option(
+    "--as", "target", metavar="NAME", help="With --bucket, bring the bucket back under this name.  [default: its own]"
+)
+@click.option("--replace", is_flag=True, help="Overwrite keys that were written after the flush with their old values.")
+@click.option(
+    "--merge",
+    is_flag=True,
+    help="Merge the old values into keys that were written after the flush. Collections get the members of both, and "
+    "counters add up.",
+)
+@click.option("--partial", is_flag=True, help="Undo the flush even if some acknowledged writes may be missing.")
 @click.option("--erase", is_flag=True, help="Erase all flushed data now, so that nothing can be undone.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @at_node
 @as_json
 def undo(
@@ -57,10 +64,10 @@ def undo(
 ) -> int:
     """Bring back the keys that a FLUSHDB, a FLUSHALL or 'bucket drop' has removed; this needs no backup.
 
-    Without NUMBER, it names the last flush that has removed keys, and asks. Keys that were written since stay as they are,
-    unless you say --merge or --replace.
+    Without NUMBER, the command offers to undo the last flush that has removed keys. A key that was written after the flush
+    keeps its new value, unless you give --merge or --replace.
 
-    Exit code 3 means that some keys are left out, and 4 that some have been written since, and have stayed so: see --merge.
+    Exit code 3 means that some keys could not be brought back. Exit code 4 means that some keys have kept a new value.
     """
     mode = mode_of(replace, merge)
     restores = number is not None or target is not None or replace or merge or partial

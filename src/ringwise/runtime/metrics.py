@@ -52,7 +52,7 @@ TEXTS = {
     "ringwise_ready": "1 if the node is ready for requests, as GET /ready says, else 0.",
     "ringwise_quorum": "1 if the node can serve quorums for every key, as GET /quorum says, else 0.",
     "ringwise_condition": (
-        "1 for each condition that needs a person; `ringwise status` says what to do. A severe one makes the node "
+        "1 for each fault that needs an operator; `ringwise status` says what to do. A severe fault makes the node "
         "refuse requests."
     ),
     "ringwise_commands_total": "Redis commands that ran, by family: the groups of docs/reference/commands.md, and unknown ones.",
@@ -61,10 +61,11 @@ TEXTS = {
         "for the others, too."
     ),
     "ringwise_hottest_key_share_ratio": (
-        "How many of the last commands used the same key, from 0 to 1. `ringwise hot` names the key."
+        "The share of the recent commands that used the busiest key, from 0 to 1. `ringwise hot` names the key."
     ),
     "ringwise_hot_key_share_ratio": (
-        "The share of up to five keys, each with at least 5% of the commands and 100 a second. Keys are percent-encoded."
+        "The share of the commands that each hot key gets, for up to five keys. A key is hot if it gets at least 5% "
+        "of the commands, and 100 a second. Keys are percent-encoded."
     ),
     "ringwise_bucket_requests_total": "Redis commands, and keys of HTTP requests, that this node's clients have sent, by bucket.",
     "ringwise_bucket_keys": "Keys of which this node has a copy, by bucket. The sum over all nodes counts each key N times.",
@@ -73,21 +74,27 @@ TEXTS = {
     "ringwise_bucket_full": "1 while a bucket with a quota refuses writes that add data, else 0.",
     "ringwise_denials_total": "Logins and Redis commands that were denied, by reason: auth, command, key, channel or bucket.",
     "ringwise_tracked_keys": "Keys that clients of this node may have cached with CLIENT TRACKING.",
-    "ringwise_tracking_restarts_total": "Times that these clients were told to drop their caches.",
+    "ringwise_tracking_restarts_total": "Times that clients with CLIENT TRACKING were told to drop their caches.",
     "ringwise_errors_total": "Error replies to Redis commands, by the first word of the error.",
     "ringwise_refused_commands_total": (
-        "Commands that Ringwise does not serve, by name; some libraries only log that. Beyond Redis's own names there are 64 "
-        "at most, and the rest is `other`."
+        "Commands that were refused because Ringwise does not support them, by name. After 64 names that Redis does "
+        "not know either, further ones count as `other`."
     ),
     "ringwise_http_requests_total": "HTTP requests that were answered, by status.",
     "ringwise_http_request_duration_seconds": "How long HTTP requests took, from their head to the last byte of the answer.",
     "ringwise_connections": "Open client connections, by protocol.",
     "ringwise_connections_max": "How many connections the node takes, by protocol.",
     "ringwise_admission_places": (
-        "How many connections and HTTP requests may have commands under way. One kind of command gets half of these permits."
+        "How many connections and HTTP requests may run commands at the same time. One kind of command may take half "
+        "of these places."
     ),
-    "ringwise_admission_waiting": "Connections and HTTP requests that wait for a permit, because the node has too much to do.",
-    "ringwise_admission_dropped_total": "Those that were dropped after a long wait, because their clients had left.",
+    "ringwise_admission_waiting": (
+        "Connections and HTTP requests that wait for their turn, because the node is overloaded."
+    ),
+    "ringwise_admission_dropped_total": (
+        "Connections and HTTP requests that were dropped under overload, because their clients had left during a long "
+        "wait."
+    ),
     "ringwise_connections_accepted_total": "Connections of Redis clients that were accepted.",
     "ringwise_turn_duration_seconds": (
         "How long each iteration of the event loop took. Requests that arrive meanwhile wait for its end."
@@ -98,24 +105,42 @@ TEXTS = {
     "ringwise_members": "Members of the cluster by their gossip state, this node included.",
     "ringwise_members_reachable": "Members that this node can send requests to, itself included.",
     "ringwise_topology_epoch": (
-        "Epoch of the topology that this node follows. It is the same on all nodes, except for a moment after a change."
+        "The version number of this node's list of members, buckets and slot owners. It is the same on all nodes, "
+        "except for a moment after a change."
     ),
-    "ringwise_gossip_health_score": "How much this node doubts its own health (Lifeguard). 0 is well.",
+    "ringwise_gossip_health_score": (
+        "How much this node suspects that it is slow itself, rather than its peers (the Lifeguard score). 0 is healthy."
+    ),
     "ringwise_gossip_suspicions_total": "Times that a member became suspect.",
     "ringwise_gossip_deaths_total": "Times that a member was declared dead.",
     "ringwise_slot_moves_left": "Moves of slots to other members that are planned and not over yet.",
-    "ringwise_slot_moves_done": "Moves of slots that are over, of the change that is under way.",
+    "ringwise_slot_moves_done": "Moves of slots that are finished, in the change of members that is under way.",
     "ringwise_under_replicated_slots": "Slots of which fewer copies than configured are complete and reachable.",
-    "ringwise_hints": "Hints that the node keeps for members that missed a write.",
+    "ringwise_hints": "Hints that the node keeps. A hint records that another member has missed a write of a key.",
     "ringwise_hints_max": "The limit on hints (--hints-max).",
-    "ringwise_hints_kept_total": "Hints that the node has taken on.",
-    "ringwise_hints_handed_over_total": "Hints that their owner has acknowledged.",
-    "ringwise_hints_sent_bytes_total": "Bytes of keys and states sent by hinted handoff.",
-    "ringwise_hints_dropped_total": "Hints dropped beyond the limit. Repair brings these writes instead.",
-    "ringwise_unreserved_turns_total": "Batches of updates that ran without a majority of the owners reserved.",
-    "ringwise_reservations_ended_early_total": "Reservations of keys that ended before their holder released them.",
-    "ringwise_fallback_writes_total": "Writes for which a fallback node counted.",
-    "ringwise_fallback_reads_total": "Reads for which a fallback node counted.",
+    "ringwise_hints_kept_total": "Hints that the node has recorded, each for a write that another member has missed.",
+    "ringwise_hints_handed_over_total": (
+        "Missed writes (hints) that the node has delivered to the members that missed them."
+    ),
+    "ringwise_hints_sent_bytes_total": "Bytes that the node has sent to deliver missed writes (hinted handoff).",
+    "ringwise_hints_dropped_total": (
+        "Records of missed writes (hints) that were dropped because of --hints-max. The background repair delivers "
+        "these writes instead."
+    ),
+    "ringwise_unreserved_turns_total": (
+        "Batches of read-modify-write commands, such as INCR, that ran without first reserving their keys on a "
+        "majority of the owners."
+    ),
+    "ringwise_reservations_ended_early_total": (
+        "Times that a key's reservation for a read-modify-write command ended before the node that held it had "
+        "released it."
+    ),
+    "ringwise_fallback_writes_total": (
+        "Writes whose quorum included a node that stood in for an unreachable owner of the key."
+    ),
+    "ringwise_fallback_reads_total": (
+        "Reads whose quorum included a node that stood in for an unreachable owner of the key."
+    ),
     "ringwise_reads_past_transactions_total": "Reads that could not wait for a transaction, for lack of a majority.",
     "ringwise_repair_rounds_total": "Rounds of repair. In each, the node compares itself with every other member.",
     "ringwise_repair_unanswered_total": "Comparisons with a member that repair could not finish.",
@@ -124,31 +149,55 @@ TEXTS = {
     ),
     "ringwise_repair_keys_total": "Keys that repair has updated, on this node (received) or on others (sent).",
     "ringwise_tombstones": "Deleted and expired records that wait to be removed.",
-    "ringwise_tombstones_behind_seconds": "For how long the next deleted or expired record has been due to be looked at.",
+    "ringwise_tombstones_behind_seconds": (
+        "How many seconds the removal of deleted and expired records is behind its schedule."
+    ),
     "ringwise_tombstones_collected_total": "Deleted and expired records that were removed.",
-    "ringwise_tombstone_rounds_failed_total": "Rounds of tombstone collection that failed.",
+    "ringwise_tombstone_rounds_failed_total": "Failed attempts to remove deleted and expired records (tombstones).",
     "ringwise_bootstrap_active": "1 while the node copies the data of slots that it is to own, else 0.",
     "ringwise_bootstrap_progress_ratio": (
         "How much of the data of its new slots the node has copied, from 0 to 1. It is 1 when there is nothing to copy."
     ),
-    "ringwise_bootstrap_keys_received_total": "Keys that bootstrap has copied from other members.",
-    "ringwise_bootstrap_received_bytes_total": "Bytes of the records that bootstrap has copied.",
-    "ringwise_relayed_writes_total": "Writes that the node has sent to a relay in another data centre.",
-    "ringwise_relayed_writes_repeated_total": "Times that an owner there had to get such a write directly.",
-    "ringwise_merges_total": "Values that merge functions of buckets have made from siblings.",
-    "ringwise_merges_failed_total": "Calls of merge functions that failed.",
-    "ringwise_dot_collisions_total": "Times that two versions had the same dot but different contents, which must never happen.",
-    "ringwise_memory_bytes": "Estimated memory by use: the memtable, cached records, cached blocks, and memory buckets.",
-    "ringwise_evicted_keys_total": "Keys that buckets of the engine memory have evicted on this node.",
-    "ringwise_compaction_backlog_bytes": "About how much RocksDB has to rewrite until its levels are in order.",
-    "ringwise_scrub_ended_timestamp_seconds": "When the scrub last finished reading all records. It is 0 if it never has.",
-    "ringwise_backup_timestamp_seconds": (
-        "When the last backup with this node began, or 0 if that is unknown or in the future. By kind: `good` has all "
-        "acknowledged writes, and `complete` also has all members. The latest time of all nodes counts."
+    "ringwise_bootstrap_keys_received_total": (
+        "Keys that the node has copied from other members to fill its new slots."
     ),
-    "ringwise_scrub_progress_ratio": "How far the present pass of the scrub is, from 0 to 1. It is 0 between two passes.",
-    "ringwise_slots_without_tree": "Slots whose Merkle trees and counts the scrub has to make anew. Repair waits for them.",
-    "ringwise_flush_pressure_ratio": "How full the memtable is. A flush is due at 1, and above 2 the node refuses writes.",
+    "ringwise_bootstrap_received_bytes_total": (
+        "Bytes that the node has copied from other members to fill its new slots."
+    ),
+    "ringwise_relayed_writes_total": (
+        "Writes that the node has sent to one node of another data centre, which passes them on to the owners there."
+    ),
+    "ringwise_relayed_writes_repeated_total": (
+        "Times that a write for another data centre had to be sent again, directly to an owner, after it was first "
+        "sent through a relay."
+    ),
+    "ringwise_merges_total": "Values that the merge functions of buckets have made from conflicting writes.",
+    "ringwise_merges_failed_total": "Calls of merge functions that failed.",
+    "ringwise_dot_collisions_total": (
+        "Times that two different writes had the same identifier (dot), which must never happen."
+    ),
+    "ringwise_memory_bytes": "Estimated memory by use: the memtable, cached records, cached blocks, and memory buckets.",
+    "ringwise_evicted_keys_total": "Keys that this node has evicted from buckets with the engine `memory`.",
+    "ringwise_compaction_backlog_bytes": "About how much RocksDB has to rewrite until its levels are in order.",
+    "ringwise_scrub_ended_timestamp_seconds": (
+        "When the node last finished checking all its records for damage (the scrub), or 0 if it never has."
+    ),
+    "ringwise_backup_timestamp_seconds": (
+        "When the last backup that included this node began, or 0 if that is unknown or in the future. The kind "
+        "`good` counts backups with all acknowledged writes, and `complete` those that also include all members. For "
+        "the cluster, take the latest time of all nodes."
+    ),
+    "ringwise_scrub_progress_ratio": (
+        "The progress of the node's check of all its records for damage (the scrub), from 0 to 1. It is 0 between two "
+        "checks."
+    ),
+    "ringwise_slots_without_tree": (
+        "Slots whose Merkle trees and key counts the node has yet to rebuild. The background repair waits for them."
+    ),
+    "ringwise_flush_pressure_ratio": (
+        "How full the memory for recent writes (the memtable) is. At 1 it is due to be written to disk, and above 2 "
+        "the node refuses writes."
+    ),
     "ringwise_disk_bytes": "Size of the files in the data directory, by kind.",
     "ringwise_disk_free_bytes": "Free space of the file system with the data directory, if it reports a size.",
     "ringwise_disk_reserve_bytes": (

@@ -114,7 +114,8 @@ ACL = (
     _row("getuser", 3, OF_USERS, NO_KEYS, acl.getuser, "Describes a user"),
     _row("list", 2, OF_USERS, NO_KEYS, acl.list_, "Returns the rules of all users"),
     _row("load", -2, OF_USERS, NO_KEYS, acl.load,
-         "Sets the users of a file at once, and with PRUNE removes all others. It takes the text of the file: text [PRUNE]"),
+         "Takes the text of an ACL file as its argument, and sets all its users at once. PRUNE removes all other "
+         "users: text [PRUNE]"),
     _row("log", -2, OF_USERS, NO_KEYS, acl.log, "Returns what this node has denied last: [count | RESET]"),
     _row("setuser", -3, OF_USERS, NO_KEYS, acl.setuser,
          "Creates or changes a user on all nodes. The rule db=name,… confines it to buckets"),
@@ -156,8 +157,8 @@ CONFIG = (
     _row("rewrite", 2, "admin loading stale", NO_KEYS, server_info.config_rewrite,
          "Refused: it would write the settings file, which a node only reads (`ringwise serve --config`)"),
     _row("set", -4, "admin loading stale", NO_KEYS, server_info.config_set,
-         "Changes notify-keyspace-events for the cluster; or on this node, until it ends, rw.multi, slowlog-*, "
-         "acllog-max-len or tracking-table-max-keys"),
+         "Changes notify-keyspace-events for the whole cluster. Changes rw.multi, slowlog-*, acllog-max-len and "
+         "tracking-table-max-keys only on this node, until it restarts"),
 )
 FUNCTION = (
     _row("load", -3, "write noscript", NO_KEYS, functions.load, "Stores a library of functions on all nodes: [REPLACE] code"),
@@ -482,7 +483,8 @@ TABLE = CommandTable((
          "Does what RENAME does, unless the destination exists"),
     _row("reset", 1, HANDSHAKE, NO_KEYS, connection.reset, "Makes this connection as good as new", barrier=True),
     _row("restore", -4, "write denyoom", ONE_KEY, serialized.restore, "Creates a key from a reply of DUMP."),
-    _row("role", 1, FREE, NO_KEYS, sentinel.role, "Returns master, but slave to a client that has come for a replica"),
+    _row("role", 1, FREE, NO_KEYS, sentinel.role,
+         "Returns master, except to a Sentinel client that has asked for a replica, which gets slave"),
     _row("rpop", -2, "write fast", ONE_KEY, lists.pop.variant(left=False),
          "Removes the last elements, and returns them: key [count]"),
     _row("rpoplpush", 3, "write denyoom", (1, 2, 1), pops.rpoplpush, "Does what LMOVE … RIGHT LEFT does"),
