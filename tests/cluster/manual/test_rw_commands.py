@@ -5,6 +5,7 @@ import re
 import shlex
 from pathlib import Path
 
+import pytest
 import redis
 
 from ringwise.server.commands.table import TABLE
@@ -25,6 +26,11 @@ def test_the_examples_run(cluster):
     try:
         for line, shown in re.findall(r"^> (.*)\n(.*)", PAGE, re.MULTILINE):
             connection.send_command(*(each for word in shlex.split(line) for each in known.get(word, [word])))
+            if shown.startswith("ERR "):
+                with pytest.raises(redis.ResponseError) as refusal:
+                    connection.read_response()
+                assert f"ERR {refusal.value}" == shown, line
+                continue
             reply = connection.read_response()
             text = json.dumps(as_text(reply))
             assert re.fullmatch(".*".join(map(re.escape, shown.split("…"))), text), f"{line}: {text}"
