@@ -31,7 +31,7 @@ STATE_TEXTS = {
 def backups(source: Path | str, as_json: bool) -> None:
     """List the backups in a directory on this machine, or at an s3:// URL, the oldest first.
 
-    A backup has no write from after the time at which it ended. Its size includes the files that it shares with others.
+    To undo a mistake, choose a backup that ended before it. A size includes the files that a backup shares with other backups.
     """
     catalog = catalog_at(source)
     for each in catalog:

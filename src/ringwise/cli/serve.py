@@ -418,7 +418,7 @@ PORT = click.IntRange(1, 65535)
     "--standalone",
     is_flag=True,
     help="Present the node as a single Redis on --port. This helps libraries, such as StackExchange.Redis, that refuse "
-    "MGET and databases when they detect a cluster. Cluster clients can still connect to --port first.",
+    "MGET and databases when they detect a cluster. A cluster client can still get the slot map from --port.",
 )
 @click.option(
     "--hide-cluster",
