@@ -8,7 +8,8 @@
 name: ringwise
 
 x-image: &image
-  build: {context: .., dockerfile: deploy/Containerfile}
+  image: ringwise:compose
+  pull_policy: never
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   secrets: [password]
@@ -33,6 +34,8 @@ x-node: &node
 services:
   n1:
     <<: *node
+    # This builds the image for all services.
+    build: {context: .., dockerfile: deploy/Containerfile}
     command: [serve, --name=n1, --advertise=n1, "--advertise-clients=127.0.0.1:7379"]
     ports: ["127.0.0.1:7379:7379", "127.0.0.1:8379:8379", "127.0.0.1:10379:10379"]
     volumes: ["n1:/var/lib/ringwise"]
