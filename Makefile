@@ -25,7 +25,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help docs site setup up check test test-slow test-together test-alone test-figures test-seeds long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage slow-link sync-cost grow hostile backup-checks overload script-checks soak libraries task-queues telegraf-check redis-suite install-checks upgrade-check release-fixture deploy-checks vm-check sim spread mutants clean
+.PHONY: help docs site setup up check test test-slow test-together test-alone test-figures test-seeds long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos machine-checks long-outage slow-link sync-cost grow hostile backup-checks overload script-checks soak libraries task-queues telegraf-check redis-suite install-checks upgrade-check release-fixture deploy-checks vm-check container-check sim spread mutants clean
 
 help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
@@ -61,6 +61,7 @@ help:
 	@echo "make release-fixture RELEASE=COMMIT   has a release write the data that the tests of upgrades open"
 	@echo "make deploy-checks  the files in deploy/, in network namespaces; needs root and micromamba (about ten minutes)"
 	@echo "make vm-check  the systemd units on arm64, in QEMU; needs root on Debian (about ten minutes)"
+	@echo "make container-check  the image, the Compose file and systemd's watchdog, in QEMU; needs root on Debian and micromamba (about half an hour)"
 	@echo "make mutants  whether the tests notice small mistakes in the files that keep data (hours; goes on where it stopped)"
 	@echo "make docs     writes the pages of commands, options and metrics from the code"
 	@echo "make site     builds the manual as a site with search in build/site, and fails on a broken link; needs npm"
@@ -229,6 +230,10 @@ deploy-checks: $(VENV)/.test
 vm-check: $(VENV)/.test
 	@scripts/debian-packages debootstrap e2fsprogs python3 qemu-system-arm
 	$(BIN)/python -m checks.deploy.virtual_machine
+
+container-check: $(VENV)/.test
+	@scripts/debian-packages debootstrap e2fsprogs python3 qemu-system-x86
+	$(BIN)/python -m checks.deploy.containers
 
 sim: setup
 	$(BIN)/python -m ringwise.sim --seeds $(SEEDS) $(if $(RESUME),--resume $(RESUME))

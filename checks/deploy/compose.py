@@ -18,13 +18,14 @@ import threading
 import urllib.request
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from typing import Any
 
 import redis
 from harness import machines
 from harness.machines import TOOLS, Machine, Site, check, run
 from harness.servers import run_to_the_end, until
 
-from checks.deploy.deployed_writer import PATIENCE_S, DeployedWriter
+from checks.deploy.deployed_writer import PATIENCE_S, Address, DeployedWriter
 
 PASSWORD = "correct horse"
 
@@ -41,6 +42,24 @@ def publish(stack: ExitStack, outer: tuple[str, int], inner: tuple[str, int]) ->
     server.daemon_threads = True
     threading.Thread(target=server.serve_forever, daemon=True).start()
     stack.callback(server.shutdown)
+
+
+def check_clients(status: dict[str, Any], published: dict[int, list[Address]], keys: list[str]) -> None:
+    """Raises BenchmarkError unless `ringwise status`, a cluster client and the live page reach all nodes.
+
+    `published` has the outer addresses for each port of a node, and `keys` are some that exist.
+    """
+    told = {member["address"] for member in status["members"] if member["answers"]}
+    check(told == {f"{host}:{port}" for host, port in published[7379]}, f"status has the published ports: {told}")
+    with redis.RedisCluster(*published[10379][0], password=PASSWORD) as client:
+        check({(each.host, each.port) for each in client.get_nodes()} == {*published[10379]}, "the map has them")
+        check(all(client.get(each) for each in keys), "a cluster client reads")
+    host, port = published[8379][1]
+    request = urllib.request.Request(
+        f"http://{host}:{port}/live/cluster", headers={"Authorization": f"Bearer {PASSWORD}"}
+    )
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30) as answer:
+        check([each["answers"] for each in json.load(answer)["members"]] == [True] * 3, "the live page sees all")
 
 
 def work(options: argparse.Namespace) -> None:
@@ -74,17 +93,7 @@ def work(options: argparse.Namespace) -> None:
 
         variables = {**machines.image_variables(), **commands["environment"]}
         status = json.loads(run(*site.as_user(["ringwise", "status", "--json"], variables, secrets)))
-        told = {member["address"] for member in status["members"] if member["answers"]}
-        check(told == {f"{host}:{port}" for host, port in published[7379]}, f"status has the published ports: {told}")
-        with redis.RedisCluster(*published[10379][0], password=PASSWORD) as client:
-            check({(each.host, each.port) for each in client.get_nodes()} == {*published[10379]}, "the map has them")
-            check(all(client.get(each) for each in writer.acknowledged[:20]), "a cluster client reads")
-        host, port = published[8379][1]
-        request = urllib.request.Request(
-            f"http://{host}:{port}/live/cluster", headers={"Authorization": f"Bearer {PASSWORD}"}
-        )
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30) as answer:
-            check([each["answers"] for each in json.load(answer)["members"]] == [True] * 3, "the live page sees all")
+        check_clients(status, published, writer.acknowledged[:20])
         print("clients  the health checks, status, a cluster client and the live page reach all nodes")
 
 

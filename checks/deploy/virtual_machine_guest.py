@@ -2,36 +2,19 @@
 
 from __future__ import annotations
 
-import platform
 import re
-import subprocess
-import time
-import traceback
-from collections.abc import Callable
 from pathlib import Path
 
 import redis
+
+from checks.deploy.guest import PATIENCE_S, blocks_of_manual, run_steps, shell, until
 
 PASSWORD = "correct horse"
 RINGWISE = "RINGWISE_PASSWORD_FILE=/etc/ringwise/password /opt/ringwise/bin/ringwise"
 TRACING = Path("/sys/kernel/tracing")
 IO_SUBMIT = 2  # on arm64
-PATIENCE_S = 90
 MEMBERS = {f"member {number}" for number in range(1_000)}  # a large collection
 BUCKETS = (0, 1)  # on lsm and on btree
-
-
-def shell(script: str) -> str:
-    done = subprocess.run(["sh", "-ec", script], capture_output=True, text=True, timeout=PATIENCE_S, check=False)
-    assert done.returncode == 0, f"{script}: {done.stdout}{done.stderr}"
-    return done.stdout.strip()
-
-
-def until(done: Callable[[], object]) -> None:
-    deadline_s = time.monotonic() + PATIENCE_S
-    while not done():
-        assert time.monotonic() < deadline_s, f"not within {PATIENCE_S} s"
-        time.sleep(1)
 
 
 def show(name: str, unit: str = "ringwise") -> str:
@@ -82,8 +65,7 @@ def kill_and_wait(processes: int = 1) -> None:
 
 def waits_for_its_seeds() -> None:
     """Runs the manual's commands, except the first: the host has installed the wheels."""
-    section = Path("deploy.md").read_text().partition("## With systemd")[2]
-    commands, config = re.findall(r"```\w*\n(.*?)```", section, re.DOTALL)[:2]
+    commands, config = blocks_of_manual("With systemd")[:2]
     Path("password").write_text(PASSWORD)
     Path("ringwise.toml").write_text(config)
     shell(commands.partition("\n")[2])
@@ -201,22 +183,8 @@ STEPS = (
 
 
 def main() -> None:
-    """Runs all steps, even after a failure, because a boot takes long."""
-    print(f"check: {platform.platform()}, Python {platform.python_version()}, systemd {show('Version', '')}")
     # The sandbox refuses a system call with EPERM, which a library may hide. So the kernel records these results.
     events = TRACING / "events/raw_syscalls/sys_exit"
     (events / "filter").write_text(f'id == {IO_SUBMIT} || (ret == -1 && !(comm ~ "systemd*") && !(comm ~ "(*"))')
     (events / "enable").write_text("1")
-    has_failed = False
-    for step in STEPS:
-        name = step.__name__.replace("_", " ")
-        try:
-            step()
-        except Exception:
-            has_failed = True
-            print(f"check: FAILED {name}\n{traceback.format_exc()}")
-        else:
-            print(f"check: ok     {name}")
-    print(shell("journalctl -o cat -u 'ringwise*'"))
-    if not has_failed:
-        print("check: all steps have passed")
+    run_steps(STEPS)
