@@ -10,7 +10,7 @@ from ringwise.core.consistency import Level
 from ringwise.core.data import record
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.collections.collection_changes import covering
-from ringwise.core.data.keys import HINTS
+from ringwise.core.data.keys import HINTS, row_keys_in
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.linearizable import needs_conversion
 from ringwise.core.data.record import Sibling
@@ -105,6 +105,14 @@ class WitnessedStore(Store):
         self, slots: Sequence[int], row_keys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:
         return self._report(row_keys, records, super().replace_many(slots, row_keys, bases, records))
+
+    def ingested_records(self) -> dict[bytes, bytes]:
+        """Returns the records that were loaded in bulk and are not flushed yet, by row key."""
+        records: dict[bytes, bytes] = {}
+        for slot in sorted(self._ingested.slots):
+            for keys, values in self._ingested.columns_of(slot):
+                records.update(zip(row_keys_in(keys), values, strict=True))
+        return records
 
     def _report(self, row_keys: Sequence[bytes], records: Sequence[bytes], refused: list[int]) -> list[int]:
         for position, row_key in enumerate(row_keys):

@@ -87,6 +87,7 @@ def live_records(machine: Machine) -> dict[bytes, bytes]:
     node = machine.node
     assert node is not None
     records = {split_storage_key(key)[1]: record for key, record in machine.medium.opened().items()}
+    records.update(node.store.ingested_records())
     for layer in reversed(node.store.layers()):
         for table in filter(None, layer):
             records.update(table)

@@ -142,7 +142,7 @@ class IngestedLayers:
     def get(self, slot: int, row_key: bytes) -> bytes | None:
         """Returns the ingested record of a key, or None."""
         key = storage_key(slot, row_key)
-        for keys, values in self._columns_of(slot):
+        for keys, values in self.columns_of(slot):
             if keys[0] <= key <= keys[-1] and keys[at := bisect_left(keys, key)] == key:
                 return values[at]
         return None
@@ -155,12 +155,12 @@ class IngestedLayers:
         if slot in self.slots:
             first = storage_key(slot, row_keys[0])
             last = storage_key(slot, row_keys[-1])
-            for keys, _ in self._columns_of(slot):
+            for keys, _ in self.columns_of(slot):
                 between = keys[bisect_left(keys, first) : bisect_left(keys, last + b"\0")]
                 found.update(split_storage_key(key)[1] for key in between)
         return found.intersection(row_keys) if found else found
 
-    def _columns_of(self, slot: int) -> list[Columns]:
+    def columns_of(self, slot: int) -> list[Columns]:
         return self.new.records.get(slot, []) + self._frozen.records.get(slot, [])
 
     def has_rows(self, start: int, end: int, wanted: bytes) -> bool:
