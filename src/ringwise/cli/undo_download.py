@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import shlex
 import shutil
+import time
 from collections.abc import Callable, Collection
 from contextlib import closing
 from datetime import UTC, datetime
@@ -23,7 +24,7 @@ import msgspec
 from ringwise.admin.download import Download
 from ringwise.admin.flushes import Flush, KeptBucket
 from ringwise.admin.node_client import CallError, NodeClient
-from ringwise.cli.jobs import ask_all, document_at, failure_text, run_jobs, share_progress
+from ringwise.cli.jobs import POLL_S, TIMEOUT_S, ask_all, document_at, failure_text, run_jobs, share_progress
 from ringwise.cli.output import size_text, warn
 from ringwise.cli.restore_bucket import write_bucket
 from ringwise.cli.saved_buckets import Result
@@ -68,8 +69,8 @@ def undo_by_download(
         unfinished = [each for each in flush.buckets if each.prefix in stored or each.is_worth_undoing]
         if text := members.check(flush, document, partial):
             warn(text)
-        if document_at(node).allows(Format.SAVED_VALUES):  # The members may now erase the flush to make room.
-            ask_all(members.clients, members.failures.copy(), "RW.UNDO", "FINISH", str(flush.number))
+        if document_at(node).allows(Format.SAVED_VALUES):
+            _let_members_erase(flush, members, node)
         for bucket in unfinished.copy():
             result = write_bucket(backup, bucket.rules_in(document), target or bucket.label, mode, node)
             report(result)
@@ -83,6 +84,14 @@ def undo_by_download(
             _print_how_to_finish(directory, unfinished, [*options, "--host", node.host, "--port", str(node.port)])
         else:
             shutil.rmtree(directory)
+
+
+def _let_members_erase(flush: Flush, members: Members, node: NodeClient) -> None:
+    """Allows the members to erase a flush if they lack room, and waits a while until the cluster takes new keys again."""
+    ask_all(members.clients, members.failures.copy(), "RW.UNDO", "FINISH", str(flush.number))
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while "condition_growth_refused" in node.info("ringwise") and time.monotonic() < deadline_s:
+        time.sleep(POLL_S)
 
 
 def _fetch(members: Members, flush: Flush, document: Document, directory: Path) -> list[Snapshot]:

@@ -18,7 +18,8 @@ SLOTS_AT_ONCE_MAX = 512
 LISTED_MAX = 100  # A tally names so many keys that differ, and so many that are left out.
 
 Slot: TypeAlias = Annotated[int, Meta(ge=0, lt=ALL_SLOTS)]
-LOW_ON_SPACE = "its disk is nearly low on space"  # The command recognizes this error of an order by its text.
+# The command recognizes this error of an order by its text.
+LOW_ON_SPACE = "a disk has too little room for both the flush and its keys"
 
 
 class Mode(IntEnum):

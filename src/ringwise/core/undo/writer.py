@@ -34,7 +34,7 @@ from ringwise.core.operations.table import Step
 from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.sink import Collector, Sink, Then
 from ringwise.core.transfer.copying import Copying
-from ringwise.core.undo.order import Mode, Order, Tally, verdict_of_both
+from ringwise.core.undo.order import LOW_ON_SPACE, Mode, Order, Tally, verdict_of_both
 
 T = TypeVar("T")
 
@@ -293,8 +293,11 @@ class KeyWriter(NodeProtocol):
         Raises Stopped if the writes of all further keys would fail, too.
         """
         self._check()
-        if isinstance(failure, Stopped | DisksFull):
-            raise Stopped(str(failure))
+        if isinstance(failure, Stopped):
+            raise failure
+        # The cluster may refuse growth before this node's own disk is low. Another owner's refusal arrives with only its code.
+        if isinstance(failure, DisksFull) or (failure.code == DisksFull.code and self._bucket.lacks_disk):
+            raise Stopped(LOW_ON_SPACE)
         return failure.code in _LASTING_CODES
 
     def _pause_after(self, failure: Failure, deadline_ms: float) -> None:
