@@ -9,9 +9,11 @@ from ringwise.admin.cluster_status import ClusterStatus, MemberStatus
 from ringwise.admin.next_step import next_step
 from ringwise.core.cluster.document_changes import ChangeRefused, join
 from ringwise.core.cluster.losses import needs_recovery
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ALL
 from ringwise.core.data.keys import HINTS
 from ringwise.core.data.record import alarms
+from ringwise.core.local.interface import RowsUnreadable
 from ringwise.core.local.late_writes import LATE
 from ringwise.core.operations.table import Step
 from ringwise.core.status_conditions import SEE_STATUS
@@ -146,10 +148,14 @@ def test_a_restart_ends_the_note_of_a_bug(cluster, monkeypatch):
 
 def test_a_donor_with_a_bad_disk_is_replaced_next(cluster):
     lost, donor, _ = cluster.owners
-    names, damaged = donor.store.names, donor.store.position_of(LIVE.row_key(KEY))
-    donor.store.names = lambda bucket, start, end, limit, then: (
-        then(None, start) or True if not bucket and start <= damaged < end else names(bucket, start, end, limit, then)
-    )
+    donor.store.tree.ready[slot_of(KEY)] = False  # Otherwise an equal Merkle root could save the read.
+    read_rows, damaged = donor.store.read_rows, slot_of(KEY)
+
+    def unreadable():
+        raise RowsUnreadable
+        yield
+
+    donor.store.read_rows = lambda slots, start: unreadable() if damaged in slots else read_rows(slots, start)
     new = replace(cluster, lost)
     assert (
         "check the disks of the other owners" in (told := remedy(cluster, new, "fill_unreadable")) and "restart" in told

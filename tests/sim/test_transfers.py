@@ -8,6 +8,7 @@ from ringwise.core.data.keys import is_page
 from ringwise.sim.nemesis import Nemesis
 from ringwise.sim.small_ring import small_ring
 from ringwise.sim.small_trees import small_trees
+from ringwise.storage.bulk.ingested import IngestedLayers
 from ringwise.storage.store import Store
 
 MEMTABLE_BYTES, PLAYERS = 10_000, 300
@@ -57,9 +58,14 @@ def board(request, monkeypatch):
         board.staged.append(sum(each.memory_bytes for each in trees))
         stage(store, slot, row_key, trees, then)
 
+    def add_pages(layers, pages, rows, add_pages=IngestedLayers.add_pages):
+        add_pages(layers, pages, rows)
+        board.staged.append(layers.new.size_bytes)
+
     with small_ring(), small_trees(20):
         board = Board(getattr(request, "param", 1))
         monkeypatch.setattr(Store, "stage", stage)
+        monkeypatch.setattr(IngestedLayers, "add_pages", add_pages)
         monkeypatch.setattr(IndexedCollection, "state", lambda *_: pytest.fail("a collection is decoded whole"))
         monkeypatch.setattr("ringwise.core.data.collections.collection_sync.SENT_WHOLE_MAX", 1_000)
         yield board

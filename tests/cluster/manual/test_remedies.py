@@ -185,7 +185,8 @@ def test_two_of_three_are_lost(three):
         assert asked.exit_code == 130 and "nothing was changed" in asked.output and "16,384 of 16,384" in asked.output
     assert "goes on with n1" in follow(told, "recover", "--yes", *at)
     n1.write(after="recovery")
-    assert "start more nodes with --join" in attention(n1, "under-replicated")
+    # While the empty n2 is admitted and has no link yet, the next step is about that link.
+    until(lambda: "start more nodes with --join" in attention(n1, "under-replicated"), "the advice to add nodes")
     assert "n3 was removed" in n3.refusal("--data-dir", old, code=78)
     n3.start()
     expect_healthy(n1)
