@@ -343,10 +343,12 @@ def test_an_undo_finishes_on_a_disk_without_room_for_both_the_flush_and_its_keys
     site.add(site.disk(400))
     site.create("lsm")
     site.value_bytes = 100_000
-    while len(site.kept) < 1_700:
+    while len(site.kept) < 1_550:
         assert site.write_batch()
     site.compact()
     site.ask("FLUSHDB")
+    data = site.nodes[0].data
+    until(lambda: any(data.glob("flushed/*/*.note")) and disk_bytes(data / "engine") < MEBIBYTE, "the purge")
     done = site.ringwise("undo", "--yes", *options)
     assert done.returncode == 0 and "goes on from a download" in done.stderr, done
     assert f"{len(site.kept):,} keys" in done.stdout
