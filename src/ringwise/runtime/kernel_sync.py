@@ -35,7 +35,8 @@ _CALLS = {"x86_64": _Calls(206, 209, 208), "aarch64": _Calls(0, 2, 4)}
 # From linux/aio_abi.h.
 _IOCB = Struct("<16xH2xI32xII")  # operation, file, flags, eventfd
 _IO_EVENT = Struct("<16xq8x")  # the result: 0, or a negated errno
-_IOCB_CMD_FDSYNC, _IOCB_FLAG_RESFD = 3, 1
+_IOCB_CMD_FDSYNC = 3
+_IOCB_FLAG_RESFD = 1
 _ONE = ctypes.c_long(1)
 
 

@@ -24,7 +24,8 @@ CLIENTS = 6  # So many clients use each key in each phase. Each sends up to thre
 CALM_MS = 20.0  # Without faults, the clients race within this time.
 DELIVERY_MS = 2_500.0  # an expiry may take two seconds
 LEASES = 30  # keys that expire around one restart
-RESTARTS, RESTART_MS = 2, 2_500.0
+RESTARTS = 2
+RESTART_MS = 2_500.0
 COMMANDS = {  # by the kind of key; ? is the message, or the name of a command and of its event
     "channel": ("PUBLISH ?", "MULTI; INCR @; PUBLISH @ ?; EXEC", "EVAL announce 1 @ ?"),
     "watched": ("? x", "? x", "MULTI; ? @ x; EXISTS @; EXEC", "EVAL change 1 @ ?"),

@@ -16,7 +16,8 @@ from ringwise.storage.errors import DataLost
 
 FILES = ("marks", "marks.spare")
 BLOCK_BYTES = 4_096
-_CHECKSUM_BYTES, _HEAD_BYTES = 8, 12
+_CHECKSUM_BYTES = 8
+_HEAD_BYTES = 12
 
 
 class DiskMarkFile:

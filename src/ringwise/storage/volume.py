@@ -21,7 +21,8 @@ UNLIMITED_BYTES = 2**60  # A file system of unknown size counts as one with so m
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 # These are from linux/btrfs.h. Neither request needs a privilege.
-_BTRFS_IOC_SYNC, _BTRFS_IOC_FS_INFO = 0x9408, 0x8400941F
+_BTRFS_IOC_SYNC = 0x9408
+_BTRFS_IOC_FS_INFO = 0x8400941F
 _FS_INFO_BYTES = 1024
 _FS_INFO_UUID = slice(16, 32)
 # A file system, or a sandbox, gives one of these errors for a request that it does not know.

@@ -31,7 +31,8 @@ from ringwise.core.timers import SOON
 CHECKED_MAX = 400  # groups at once: about a millisecond
 BLOCKED_MAX = 200  # A check stops after so many groups that are in use, or wait for an owner.
 # Shares of a request timeout, until an idle group is forgotten, and until its row drops settled changes. So most need one write.
-FORGET_SHARE, SHRINK_SHARE = 0.5, 0.75
+FORGET_SHARE = 0.5
+SHRINK_SHARE = 0.75
 LOOK_SHARE = 0.1  # the share of a request timeout between two checks of the groups
 _LEVELS = {LOCAL: LOCAL_STRONG, EACH: EACH_QUORUM}
 

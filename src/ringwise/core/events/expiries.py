@@ -31,7 +31,8 @@ KEPT_MS = 15_000  # longer than it takes to notice that an owner is gone
 CATCH_UP_MS = 60_000  # an owner that is back has got its hints by then
 FOUND_WITHIN_MS = 2_000  # by an owner that runs
 # Before the read. The first owner has a head start, because only its message is in order with the other events of the key.
-OWN_DELAY_MS, DELAY_MS = 200, 400
+OWN_DELAY_MS = 200
+DELAY_MS = 400
 READS_MAX = 128  # under way; so many take a millisecond or two to begin
 
 

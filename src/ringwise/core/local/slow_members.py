@@ -26,7 +26,8 @@ TELL_EVERY_MS = 500  # A node with a slow disk says so at this interval.
 KNOWN_FOR_MS = 2_000  # A finding counts for so long, unless it is repeated.
 GRADES_MS = 0, 250, 1_000  # These tell a busy member from one that hardly works, if several are slow.
 # A member gets a note when so many rounds of probes have found such a delay. That takes five seconds, or more on busy nodes.
-NOTED_ROUNDS, NOTED_DELAY_MS = 50, 100
+NOTED_ROUNDS = 50
+NOTED_DELAY_MS = 100
 # A node whose witnesses take longer names nobody. Its own link may lose packets, which stalls some connections for long.
 NOTING_USUAL_MS_MAX = 20
 DISK, PROBES = "disk", "probes"

@@ -29,7 +29,8 @@ from ringwise.core.peers.silence import send_probe
 ROUND_MS_MIN, ROUND_MS_MAX = 100.0, 1_000.0  # between two samples of each peer
 # Probes must not add to the load of a large or a busy cluster. So a round lasts some time for each probed peer, and many times
 # as long as a usual answer.
-ROUND_MS_PER_PEER, ROUND_PER_USUAL = 5.0, 20
+ROUND_MS_PER_PEER = 5.0
+ROUND_PER_USUAL = 20
 REPEAT_MS = 1_000.0  # An unanswered probe is sent again after this time, because a full link drops frames.
 SAMPLES = 20  # So many samples are kept of each peer.
 SLOW_SAMPLES = 5  # So many of them have to be slow. A link that loses packets is quick between its stalls.

@@ -48,7 +48,8 @@ LOAN_TIMEOUTS = 0.25
 # When a request whose client has left has waited for the first number of request timeouts, the newest go first. After the second,
 # it is dropped. That is longer than the wait for a lost owner, so only an overloaded node drops the writes of a client that
 # closes at once.
-NEWEST_FIRST_TIMEOUTS, DROP_TIMEOUTS = 0.5, 1.5
+NEWEST_FIRST_TIMEOUTS = 0.5
+DROP_TIMEOUTS = 1.5
 DROPS_MAX = 256  # One adjustment drops at most so many, which takes a few milliseconds.
 OLDEST_EVERY = 32  # While the newest requests come first, one permit in so many goes to the oldest.
 SHEDDING_SHOWN_MS = 30_000  # The condition outlasts the last drop, so that a scrape or an operator sees it.

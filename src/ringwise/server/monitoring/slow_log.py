@@ -17,7 +17,8 @@ from ringwise.server.node_interface import Node
 
 ENTRIES_A_TURN = 4  # under overload all commands are slow, and to note them all would make it worse
 # A token bucket: in the long run the log takes one entry in ENTRY_MS, and it saves up unused entries for BURST_MS.
-ENTRY_MS, BURST_MS = 20.0, 10_000.0
+ENTRY_MS = 20.0
+BURST_MS = 10_000.0
 ARGUMENTS_MAX, ARGUMENT_BYTES_MAX = 32, 128  # as in Redis
 # A node is named as late if it took this share of a command's time. It is below half, because an update waits for two answers.
 LATE_SHARE = 1 / 3

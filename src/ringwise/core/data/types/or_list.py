@@ -31,7 +31,8 @@ ENTRY = LIST.entry
 # shares with no other such entry. So the values of those sort as their positions do.
 EDITED = 1
 
-_PATH_BYTES, _TAG_BYTES = 9, 8
+_PATH_BYTES = 9
+_TAG_BYTES = 8
 _MIDDLE = 1 << 8 * _PATH_BYTES - 1
 _ENTRY_BYTES = len(entry_of(b"", b""))  # beside its position and its element
 # The value of a pushed entry begins with the length of its position, the position, and one more byte.
