@@ -34,7 +34,9 @@ STAGES = {
         each.ingestion.has_collections for each in new.bootstrap.donors.values()
     ),
     "rows are being flushed": lambda new, _donor: new.bootstrap.received and new.store.is_flushing,
-    "the new owner answers reads": lambda new, _donor: any(new.id in each.serving for each in new.topology.sets),
+    "the new owner answers reads": lambda new, _donor: any(
+        new.id in each.serving and each.filling != new.id for each in new.topology.sets
+    ),
     "the donor drops its slots": lambda _new, donor: donor.store.is_dropping,
 }
 
@@ -73,8 +75,14 @@ def old_records(machine):
     return {row_key: record[:8] for row_key, record in live_records(machine).items() if b"old:" in key_of(row_key)}
 
 
+def served_by(node, records):
+    """Returns those of the records for which the node answers reads."""
+    sets = {row_key: node.topology.sets[node.topology.owner_set[slot_of_row(row_key)]] for row_key in records}
+    return {key: records[key] for key, each in sets.items() if node.id in each.serving and each.filling != node.id}
+
+
 def interrupted_join(stage, victim, is_refill, writes=WRITES):
-    """Returns the old keys that an owner lacks in the end, or has in another state. No repair runs that could hide them."""
+    """Returns the old keys that an owner lacks or has in another state, right after its restart or in the end."""
     day = Day(spares=not is_refill, power=True, hints=True, memtable_bytes=20_000, cache_bytes=5_000)
     first, donor, *_, new = day.machines
     for line in (each.replace("#", str(number)) for number in range(KEYS_OF_KIND) for each in writes):
@@ -94,18 +102,17 @@ def interrupted_join(stage, victim, is_refill, writes=WRITES):
         writer.go_on()
         assert day.scheduler.now_ms < 120_000, "the stage has not come"
     machine = new if victim == "new owner" else donor
+    served = served_by(machine.node, before)
     machine.crash(power=True)
     day.wait(200)
     machine.start()
+    wrong = [(machine.name, row_key) for row_key, _ in served.items() - old_records(machine).items()]
     day.until(lambda: writer.go_on() or all(each.complete for each in day.machines))
     day.until(lambda: all(node.surplus_copies.is_quiescent for node in day.cluster.nodes))
 
     assert writer.expected and {key: day.call(new, "GET", key) for key in writer.expected} == writer.expected
-    wrong = []
     for each in day.machines:
-        serving = each.node.topology.serving
-        owned = {row_key: before[row_key] for row_key in before if each.node.id in serving[slot_of_row(row_key)]}
-        wrong += [(each.name, row_key, row_key in owned) for row_key, _ in owned.items() ^ old_records(each).items()]
+        wrong += [(each.name, key) for key, _ in served_by(each.node, before).items() ^ old_records(each).items()]
     return wrong
 
 
