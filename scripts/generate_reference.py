@@ -17,7 +17,8 @@ SHARED = ("host", "port", "user", "password_file", "tls_ca")  # of the commands 
 
 CLI_HEAD = """# The command line
 
-`make docs` writes this page from `--help`. In a git clone, type `.venv/bin/ringwise`.
+This page has the `--help` of every `ringwise` command, and `make docs` generates it. In a git clone, the program is
+`.venv/bin/ringwise`.
 
 ## What all commands share
 
@@ -37,20 +38,20 @@ An error is one line on stderr, which says what to do.
 | exit code | meaning |
 | --- | --- |
 | 0 | all is well |
-| 1 | an error, such as no node at this address, or too few owners |
-| 2 | wrong usage |
+| 1 | an error. For example, no node answers at this address, or too few copies of a key can be reached |
+| 2 | the command line is wrong, for example because of an unknown option |
 | 3 | `get` found no such key, `status` found a fault, `check` found damage, or `import` skipped keys or printed a warning |
 | 4 | `get` found conflicting values (siblings), or `import` found keys that differ from their source |
 | 70 | `serve` has hit a bug in Ringwise, and has ended at once. Its log says where. Start it again |
-| 78 | `serve`: this node was replaced or removed, or its data directory is a copy. Do not start it again as it is |
-| 130 | Ctrl-C, or a question was not answered with yes |
+| 78 | `serve` has ended because this node was replaced or removed, or its data directory is a copy. Do not restart it unchanged |
+| 130 | you pressed Ctrl-C, or did not answer a request for confirmation with yes |
 """
 
 METRICS_HEAD = """# Metrics
 
 `make docs` writes this page from a node's `/metrics`. [Monitor a cluster](../operate/monitor.md) sets up Prometheus and alerts.
 
-Names with `_total` are counters, which start at 0 with the node. Only `ringwise_hot_key_share_ratio` has the
+Names that end in `_total` are counters, which are reset to 0 when the node starts. Only `ringwise_hot_key_share_ratio` has the
 names of keys in its labels.
 
 """

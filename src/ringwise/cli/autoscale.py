@@ -26,16 +26,25 @@ def _number(name: str, default: float, text: str) -> Callable[[F], F]:
 
 
 @click.command(context_settings={"show_default": True})
-@click.option("--min", "nodes_min", type=click.IntRange(1), required=True, help="The fewest nodes.")
-@click.option("--max", "nodes_max", type=click.IntRange(1), required=True, help="The most nodes.")
-@_number("--node-requests", 20_000, "Capacity of a node: Redis commands a second.")
-@_number("--node-cores", 1, "Capacity of a node: processor time, in cores.")
-@_number("--node-gb", 100, "Capacity of a node: gigabytes on its disk.")
-@_number("--interval-s", 10, "Seconds between two measurements.")
+@click.option(
+    "--min", "nodes_min", type=click.IntRange(1), required=True, help="Never shrink the cluster below this many nodes."
+)
+@click.option(
+    "--max", "nodes_max", type=click.IntRange(1), required=True, help="Never grow the cluster beyond this many nodes."
+)
+@_number("--node-requests", 20_000, "How many Redis commands a second one node can serve.")
+@_number("--node-cores", 1, "How many processor cores one node can use.")
+@_number("--node-gb", 100, "How many gigabytes one node can store on its disk.")
+@_number("--interval-s", 10, "Seconds between two measurements of the load.")
 @_number("--grow-after-s", 30, "How long the load must be high before nodes are added.")
 @_number("--shrink-after-s", 300, "How long the load must be low before a node is drained.")
 @_number("--cool-down-s", 60, "How long the autoscaler waits after nodes have joined or left.")
-@click.option("--provider", type=click.Choice(["local", "kubernetes"]), default="local", help="What runs the nodes.")
+@click.option(
+    "--provider",
+    type=click.Choice(["local", "kubernetes"]),
+    default="local",
+    help="What starts and stops the nodes: 'ringwise dev' on this machine (local), or a StatefulSet (kubernetes).",
+)
 @click.option(
     "--data-dir",
     type=FOLDER,

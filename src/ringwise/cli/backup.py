@@ -58,12 +58,13 @@ Results = dict[Member, dict[str, Any]]
     type=click.IntRange(min=0),
     default=0,
     metavar="DAYS",
-    help="With --keep: also keep the last backup of each of so many days, by UTC.",
+    help="With --keep, also keep one backup a day for this many days: the last backup of each day, in UTC.",
 )
 @click.option(
     "--if-first",
     is_flag=True,
-    help="Do nothing unless the node asked is the first member that is up. Then every machine can have the same schedule.",
+    help="Make the backup only if the node at --host is the first member that is up, in the order of the names. "
+    "Every machine can then run the same scheduled command, and only one of them makes the backup.",
 )
 @at_node
 @as_json

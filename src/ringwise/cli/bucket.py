@@ -64,8 +64,8 @@ def _rules(command: F) -> F:
         click.option(
             "--grouped/--no-grouped",
             default=None,
-            help="Store all keys of the bucket on the same few nodes, one for each copy. Transactions are then fast, "
-            "but the bucket cannot outgrow these nodes. The bucket must be empty.",
+            help="Store all keys of the bucket on the same nodes: on three nodes, if keys have three copies. Transactions "
+            "are then fast, but the bucket cannot outgrow these nodes. The bucket must be empty.",
         ),
         click.option(
             "--engine",
@@ -111,7 +111,11 @@ def _rules(command: F) -> F:
             help="Keep all copies of the bucket in this data centre, so that its locks need not wait for the other "
             "data centres.",
         ),
-        click.option("--n", help="Copies of each key in each data centre: 3, or eu=3,us=2.  [default: as bucket 0]"),
+        click.option(
+            "--n",
+            help="How many copies of each key are kept in each data centre, such as 3, or eu=3,us=2.  [default: as many as "
+            "in bucket 0]",
+        ),
     ):
         command = option(command)
     return command

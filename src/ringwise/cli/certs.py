@@ -35,10 +35,10 @@ def _file_name(text: str) -> str:
     help="The name for the files of the node's certificate and key.",
 )
 def certs(directory: Path, hosts: tuple[str, ...], name: str) -> None:
-    """Make an authority for development, and a node's certificate signed by it.
+    """Make a certificate authority for development, and a node's certificate signed by that authority.
 
-    DIRECTORY gets ca.pem, ca-key.pem, NAME.pem and NAME-key.pem. Called again, it keeps the authority and makes another
-    certificate, or a new one of the same name, which a running node takes up by itself. Certificates are good for
+    DIRECTORY gets ca.pem, ca-key.pem, NAME.pem and NAME-key.pem. A second run keeps the authority, and only makes
+    a certificate. If that replaces the certificate of a running node, the node loads it by itself. Certificates are valid for
     localhost and every --host.
     """
     # Imported here: it takes longer to load than the other commands take to run.

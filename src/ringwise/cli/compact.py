@@ -17,9 +17,10 @@ from ringwise.core.cluster.document import Member
 @at_node
 @as_json
 def compact(names: tuple[str, ...], node: NodeClient, as_json: bool) -> None:
-    """Give back the disk space of overwritten and removed records: on these members or on all, one after another.
+    """Free the disk space of overwritten and deleted data, on one member after another.
 
-    It also erases their flushed data, which 'ringwise undo' could have brought back.
+    Without NAME, all members are compacted. The command also erases the data of flushed and dropped buckets, which
+    'ringwise undo' could have brought back.
     """
     clients = clients_of(document_at(node), node)
     members = {member.name: member for member in clients}

@@ -64,14 +64,14 @@ def _node_number(text: str) -> int:
 
 
 @click.group(invoke_without_command=True)
-@click.option("--nodes", type=click.IntRange(1, NODES_MAX), help="How many nodes, for a new cluster.  [default: 3]")
+@click.option("--nodes", type=click.IntRange(1, NODES_MAX), help="How many nodes a new cluster gets.  [default: 3]")
 @click.option(
     "--port", type=click.IntRange(1, 65535), help="Port of the first node, for a new cluster.  [default: 7379]"
 )
 @click.option(
     "--datacenters",
     type=click.IntRange(1, len(DATACENTERS)),
-    help="How many data centres, for a new cluster: three nodes each.",
+    help="How many data centres a new cluster gets. Each has three nodes.",
 )
 @click.option(
     "--latency-ms",

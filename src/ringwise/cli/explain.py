@@ -33,7 +33,7 @@ STATES = {
 @at_node
 @as_json
 def explain(key: str, bucket: str, node: NodeClient, as_json: bool) -> None:
-    """Show what each owner of KEY holds, how the copies compare, and what a read would answer."""
+    """Show each node's copy of KEY, whether the copies agree, and what a read would answer."""
     reply = node.json("RW.EXPLAIN", key, bucket=bucket, timeout_s=TIMEOUT_S)
     print_result(as_json, reply, _print)
 

@@ -161,7 +161,11 @@ def _output(file: str) -> Iterator[IO[bytes]]:
     help="The file that records which keys came from Redis, for the next run of the import.",
 )
 @click.option("--source-tls-ca", type=FILE, help="The authority that signed the certificate of Redis.")
-@click.option("--source-master", metavar="NAME", help="The master to import, if SOURCE is a Sentinel of several.")
+@click.option(
+    "--source-master",
+    metavar="NAME",
+    help="The name of the master to import, if SOURCE is a Sentinel that monitors several masters.",
+)
 @_level
 @at_node
 @as_json

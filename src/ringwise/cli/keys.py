@@ -79,7 +79,11 @@ def get(key: str, level: str, bucket: str, node: NodeClient, as_json: bool) -> N
     "--ttl", type=click.IntRange(min=1), metavar="SECONDS", help="Let the key expire after this many seconds."
 )
 @click.option("--type", "content_type", default="", metavar="MIME", help="The content type of the value.")
-@click.option("--flags", type=click.IntRange(0, 2**32 - 1), help="A number to store with the value.")
+@click.option(
+    "--flags",
+    type=click.IntRange(0, 2**32 - 1),
+    help="A 32-bit number for your own use, which is stored with the value.",
+)
 @_level
 @in_bucket
 @at_node

@@ -89,7 +89,8 @@ def leave(name: str | None, node: NodeClient, as_json: bool, machine: str | None
     "--drop-bucket",
     multiple=True,
     metavar="NAME",
-    help="Drop this bucket, because some of its keys have no copy outside the removed data centre.",
+    help="With --datacenter, agree to drop this bucket. That is required for each bucket with keys that have no "
+    "copy outside the removed data centre.",
 )
 @at_node
 @as_json

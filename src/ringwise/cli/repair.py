@@ -27,10 +27,10 @@ COUNTERS = ("comparisons", "equal", "unanswered", "differing", "received", "sent
 @at_node
 @as_json
 def repair(slot: int | None, watch: bool, node: NodeClient, as_json: bool) -> None:
-    """Compare a node's copies with those of all its peers, and bring both up to date.
+    """Compare a node's data with the copies on all other nodes, and bring both sides up to date.
 
-    With --watch, exit code 0 means that all slots were compared with all their owners, and that no difference stays. Else it
-    says what was left out.
+    With --watch, exit code 0 means that all slots were compared with all their owners, and that no difference stays.
+    Otherwise, the command says what it left out.
     """
     before = node.json("RW.REPAIR", "STATUS")
     node.call("RW.REPAIR", *(() if slot is None else ("SLOT", str(slot))))

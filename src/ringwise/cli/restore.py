@@ -90,7 +90,8 @@ def _share_in(_context: click.Context, _option: click.Parameter, text: str | Non
     "--share",
     metavar="I/N",
     callback=_share_in,
-    help="Restore only the I-th of N shares, such as 2/4. Run the command for each share, on a machine of its own.",
+    help="Split the restore into N shares, and restore only share number I, such as 2/4. To restore faster, run "
+    "each share on a different machine.",
 )
 @click.option("--bucket", metavar="NAME", help="Restore only this bucket, into a running cluster.")
 @click.option("--as", "target", metavar="NAME", help="Restore the bucket under this name.  [default: its own]")

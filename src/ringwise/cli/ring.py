@@ -19,7 +19,7 @@ from ringwise.core.cluster.ring import SLOTS, slot_of
 @at_node
 @as_json
 def ring(key: str | None, slot: int | None, node: NodeClient, as_json: bool) -> None:
-    """Show who owns what, and how evenly."""
+    """Show which nodes store which slots, and how evenly the slots are spread."""
     if key is not None and slot is not None:
         raise click.UsageError("--key and --slot exclude each other")
     if key is not None:

@@ -173,7 +173,8 @@ PORT = click.IntRange(1, 65535)
     "--name",
     type=_member_name,
     metavar="NAME",
-    help="Name of this member, kept when its directory is replaced.  [default: the first free one of n1, n2 and so on]",
+    help="The name of this node in the cluster. The name stays the same if its data directory is replaced.  "
+    "[default: the first free one of n1, n2 and so on]",
 )
 @click.option(
     "--host",
@@ -231,15 +232,15 @@ PORT = click.IntRange(1, 65535)
     multiple=True,
     callback=_seeds,
     metavar="HOST:PORT,…",
-    help="The peer addresses of some nodes of the cluster, which may include this node. A new node waits until one of "
-    "them admits it. If all of them are new too, they found a cluster as soon as --expect nodes with the same "
-    "list are up.",
+    help="The peer addresses of some nodes of the cluster, which may include this node. A new node waits until one "
+    "of them admits it. If all listed nodes are new too, they found a cluster together, as soon as the "
+    "number of nodes given by --expect are up with the same list.",
 )
 @click.option(
     "--processes",
     type=_process_count,
     metavar="K",
-    help="Run K nodes that share --port and --http-port, to use several cores. 'auto': one for each core, "
+    help="Run K nodes that share --port and --http-port, to use several cores. 'auto' runs one node for each core, "
     "within the limits of a container.",
 )
 @click.option(
@@ -253,8 +254,8 @@ PORT = click.IntRange(1, 65535)
     "--rejoin/--no-rejoin",
     default=True,
     show_default=True,
-    help="With --processes, this says what a machine does at its start if all its members have left the cluster. It "
-    "joins again with new members, or with --no-rejoin it exits.",
+    help="Only for a machine with --processes that is started after all its nodes have left the cluster. With "
+    "--rejoin, the machine joins again with new nodes. With --no-rejoin, it exits.",
 )
 @protecting
 @click.option(
@@ -289,7 +290,7 @@ PORT = click.IntRange(1, 65535)
     type=click.IntRange(1, 7),
     default=3,
     show_default=True,
-    help="Copies of each key, for a cluster that this node founds.",
+    help="How many copies of each key the cluster keeps. This applies only if this node founds the cluster.",
 )
 @click.option(
     "--weight",
@@ -323,9 +324,9 @@ PORT = click.IntRange(1, 65535)
     "--heal-after",
     type=_healing_delay,
     metavar="DELAY",
-    help="Let the cluster give up a machine that has been down for this long, such as 30m, or never with 'off'. Each "
-    "start sets this, as 'ringwise heal' does. Writes at the level `one` may be lost with the machine.  [default: "
-    "the cluster keeps its setting]",
+    help="Let the cluster remove a machine that has been down for this long, such as 30m. 'off' means never. Each "
+    "start of the node sets this for the whole cluster, as 'ringwise heal' does. Writes at the level `one` "
+    "may be lost with the removed machine.  [default: the cluster keeps its setting]",
 )
 @click.option(
     "--membership",
@@ -360,8 +361,8 @@ PORT = click.IntRange(1, 65535)
     type=click.IntRange(0, 1 << 30),
     default=1_000_000,
     show_default=True,
-    help="For how many keys the node remembers that an absent node has missed a write. Each takes about 300 bytes of "
-    "memory.",
+    help="The most hints that the node keeps. A hint notes that an absent node has missed a write of a key, and "
+    "takes about 300 bytes of memory.",
 )
 @click.option(
     "--repair-interval-s",
@@ -379,8 +380,14 @@ PORT = click.IntRange(1, 65535)
     help="For how many minutes 'ringwise undo' can bring back a flushed or dropped bucket. With 0, its data are erased "
     "at once.",
 )
-@click.option("--key-bytes-max", type=click.IntRange(1, 16384), help="Longest key.  [default: 16384]")
-@click.option("--value-bytes-max", type=click.IntRange(1, 64 << 20), help="Longest value.  [default: 16777216]")
+@click.option(
+    "--key-bytes-max", type=click.IntRange(1, 16384), help="The largest size of a key, in bytes.  [default: 16384]"
+)
+@click.option(
+    "--value-bytes-max",
+    type=click.IntRange(1, 64 << 20),
+    help="The largest size of a value, in bytes.  [default: 16777216]",
+)
 @click.option(
     "--collection-bytes-max",
     type=click.IntRange(1, 1 << 60),
@@ -392,8 +399,8 @@ PORT = click.IntRange(1, 65535)
     type=click.IntRange(10, 60_000),
     default=5_000,
     show_default=True,
-    help="The most processor time that one script may take. While it runs, commands on its keys, and on others with "
-    "the same hash tag, wait.",
+    help="The most processor time that one script may take, in milliseconds. While a script runs, other commands "
+    "wait if they use its keys, or keys with the same hash tag.",
 )
 @click.option(
     "--tcp-keepalive-s",
@@ -430,7 +437,8 @@ PORT = click.IntRange(1, 65535)
     "--multi/--no-multi",
     default=True,
     show_default=True,
-    help="Accept MULTI. A MULTI that cannot be one transaction is split into several, and is then not atomic.",
+    help="Whether the node accepts MULTI. A MULTI is not always atomic: during a partition, for example, it may "
+    "run as several transactions. --no-multi rules that out by refusing every MULTI.",
 )
 @click.option(
     "--idle-at-end",
@@ -438,7 +446,11 @@ PORT = click.IntRange(1, 65535)
     help="Stay idle instead of exiting when this node has left the cluster or was removed, so that Docker does not "
     "restart it for ever. This has no effect with --processes.",
 )
-@click.option("--debug-commands", is_flag=True, help="Serve DEBUG SLEEP, for tests of clients.")
+@click.option(
+    "--debug-commands",
+    is_flag=True,
+    help="Accept the command DEBUG SLEEP, with which you can test the timeouts of a client.",
+)
 @click.option("--own-http-port", type=PORT, hidden=True)
 # A supervisor of 0.7.0 passes this option when it restarts a process, which may be of this version by then. It has no effect.
 @click.option("--front-port", type=PORT, hidden=True, expose_value=False)

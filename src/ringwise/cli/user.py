@@ -61,10 +61,15 @@ def remove(name: str, node: NodeClient) -> None:
 
 @user.command()
 @click.argument("file", type=NonEmptyPath(dir_okay=False, allow_dash=True))
-@click.option("--prune", is_flag=True, help="Also remove the users that the file lacks, except the default one.")
+@click.option(
+    "--prune", is_flag=True, help="Also remove all users that are not in the file, except the user 'default'."
+)
 @at_node
 def load(file: str, prune: bool, node: NodeClient) -> None:
-    """Set the users of FILE, which has a line 'user NAME RULES' for each, as Redis's aclfile has. All are set, or none."""
+    """Create or replace the users that FILE lists.
+
+    FILE has a line 'user NAME RULES' for each user, like Redis's aclfile. If one line is wrong, no user is changed.
+    """
     try:
         with click.open_file(file, "rb") as stream:
             data = stream.read(FILE_BYTES_MAX + 1)

@@ -50,15 +50,20 @@ TEXTS = {
     "ringwise_build_info": "Always 1; the labels say which version runs.",
     "ringwise_node_info": "Always 1; the labels say which node this is, and of which cluster.",
     "ringwise_ready": "1 if the node is ready for requests, as GET /ready says, else 0.",
-    "ringwise_quorum": "1 if the node can serve quorums for every key, as GET /quorum says, else 0.",
+    "ringwise_quorum": (
+        "1 if the node is ready and reaches a majority of the copies of every key, as GET /quorum says, else 0."
+    ),
     "ringwise_condition": (
         "1 for each fault that needs an operator; `ringwise status` says what to do. A severe fault makes the node "
         "refuse requests."
     ),
-    "ringwise_commands_total": "Redis commands that ran, by family: the groups of docs/reference/commands.md, and unknown ones.",
+    "ringwise_commands_total": (
+        "Redis commands that the node has run, by family, such as `string` or `hash`. Commands that the node does "
+        "not know count as `unknown`."
+    ),
     "ringwise_command_duration_seconds": (
-        "How long Redis commands took, from reading to answering. The node measures one command in 16, and counts its time "
-        "for the others, too."
+        "How long Redis commands took, from reading to answering. The node times only one command in 16, and "
+        "assumes the same time for the other 15."
     ),
     "ringwise_hottest_key_share_ratio": (
         "The share of the recent commands that used the busiest key, from 0 to 1. `ringwise hot` names the key."
@@ -67,26 +72,38 @@ TEXTS = {
         "The share of the commands that each hot key gets, for up to five keys. A key is hot if it gets at least 5% "
         "of the commands, and 100 a second. Keys are percent-encoded."
     ),
-    "ringwise_bucket_requests_total": "Redis commands, and keys of HTTP requests, that this node's clients have sent, by bucket.",
-    "ringwise_bucket_keys": "Keys of which this node has a copy, by bucket. The sum over all nodes counts each key N times.",
+    "ringwise_bucket_requests_total": (
+        "Requests of this node's clients, by bucket. A Redis command counts once, and an HTTP request once for "
+        "each of its keys."
+    ),
+    "ringwise_bucket_keys": (
+        "Keys of which this node has a copy, by bucket. With three copies of each key, the sum over all nodes is "
+        "three times the number of keys."
+    ),
     "ringwise_bucket_bytes": "Size of the records of which this node has a copy, by bucket and before compression.",
-    "ringwise_bucket_quota_bytes": "The quota of each bucket that has one. It limits the size of one copy of all its records.",
+    "ringwise_bucket_quota_bytes": (
+        "The size limit of each bucket that has a quota. Only one copy of each key counts towards the limit."
+    ),
     "ringwise_bucket_full": "1 while a bucket with a quota refuses writes that add data, else 0.",
     "ringwise_denials_total": "Logins and Redis commands that were denied, by reason: auth, command, key, channel or bucket.",
     "ringwise_tracked_keys": "Keys that clients of this node may have cached with CLIENT TRACKING.",
     "ringwise_tracking_restarts_total": "Times that clients with CLIENT TRACKING were told to drop their caches.",
     "ringwise_errors_total": "Error replies to Redis commands, by the first word of the error.",
     "ringwise_refused_commands_total": (
-        "Commands that were refused because Ringwise does not support them, by name. After 64 names that Redis does "
-        "not know either, further ones count as `other`."
+        "Commands that were refused because Ringwise does not support them, by name. Of the names that are not "
+        "Redis commands at all, only the first 64 get a label, and the rest count as `other`."
     ),
     "ringwise_http_requests_total": "HTTP requests that were answered, by status.",
-    "ringwise_http_request_duration_seconds": "How long HTTP requests took, from their head to the last byte of the answer.",
+    "ringwise_http_request_duration_seconds": (
+        "How long HTTP requests took, from the arrival of the headers to the last byte of the answer."
+    ),
     "ringwise_connections": "Open client connections, by protocol.",
-    "ringwise_connections_max": "How many connections the node takes, by protocol.",
+    "ringwise_connections_max": (
+        "The most client connections that the node accepts at a time, by protocol (redis or http)."
+    ),
     "ringwise_admission_places": (
-        "How many connections and HTTP requests may run commands at the same time. One kind of command may take half "
-        "of these places."
+        "How many connections and HTTP requests may run commands at the same time. Further ones wait. One kind of "
+        "command may take at most half of these places."
     ),
     "ringwise_admission_waiting": (
         "Connections and HTTP requests that wait for their turn, because the node is overloaded."
@@ -102,7 +119,10 @@ TEXTS = {
     "ringwise_event_loop_lag_seconds": (
         "How late a timer of 10 ms fired, which is how long a request waits before the node reads it."
     ),
-    "ringwise_members": "Members of the cluster by their gossip state, this node included.",
+    "ringwise_members": (
+        "Members of the cluster, this node included, by the state in which this node sees them, such as alive, "
+        "suspect or dead."
+    ),
     "ringwise_members_reachable": "Members that this node can send requests to, itself included.",
     "ringwise_topology_epoch": (
         "The version number of this node's list of members, buckets and slot owners. It is the same on all nodes, "
@@ -111,13 +131,22 @@ TEXTS = {
     "ringwise_gossip_health_score": (
         "How much this node suspects that it is slow itself, rather than its peers (the Lifeguard score). 0 is healthy."
     ),
-    "ringwise_gossip_suspicions_total": "Times that a member became suspect.",
+    "ringwise_gossip_suspicions_total": "Times that a member was suspected to be down, because it did not answer.",
     "ringwise_gossip_deaths_total": "Times that a member was declared dead.",
-    "ringwise_slot_moves_left": "Moves of slots to other members that are planned and not over yet.",
-    "ringwise_slot_moves_done": "Moves of slots that are finished, in the change of members that is under way.",
-    "ringwise_under_replicated_slots": "Slots of which fewer copies than configured are complete and reachable.",
+    "ringwise_slot_moves_left": (
+        "Moves of slots to other members that have yet to finish, for example after a node has joined."
+    ),
+    "ringwise_slot_moves_done": (
+        "Moves of slots to other members that have finished since the current change of members, such as a join, began."
+    ),
+    "ringwise_under_replicated_slots": (
+        "Slots that have fewer complete and reachable copies than configured, for example because a node is down."
+    ),
     "ringwise_hints": "Hints that the node keeps. A hint records that another member has missed a write of a key.",
-    "ringwise_hints_max": "The limit on hints (--hints-max).",
+    "ringwise_hints_max": (
+        "The most records of writes that other members have missed (hints) that the node may keep. --hints-max "
+        "sets this limit."
+    ),
     "ringwise_hints_kept_total": "Hints that the node has recorded, each for a write that another member has missed.",
     "ringwise_hints_handed_over_total": (
         "Missed writes (hints) that the node has delivered to the members that missed them."
@@ -128,12 +157,12 @@ TEXTS = {
         "these writes instead."
     ),
     "ringwise_unreserved_turns_total": (
-        "Batches of read-modify-write commands, such as INCR, that ran without first reserving their keys on a "
-        "majority of the owners."
+        "Batches of read-modify-write commands, such as INCR, that ran although a majority of the owners had not "
+        "reserved their keys for them. Another node may have changed the same keys at the same time."
     ),
     "ringwise_reservations_ended_early_total": (
-        "Times that a key's reservation for a read-modify-write command ended before the node that held it had "
-        "released it."
+        "A node reserves a key while it runs a read-modify-write command such as INCR. This metric counts the "
+        "reservations that ended before their holder had released them."
     ),
     "ringwise_fallback_writes_total": (
         "Writes whose quorum included a node that stood in for an unreachable owner of the key."
@@ -141,11 +170,19 @@ TEXTS = {
     "ringwise_fallback_reads_total": (
         "Reads whose quorum included a node that stood in for an unreachable owner of the key."
     ),
-    "ringwise_reads_past_transactions_total": "Reads that could not wait for a transaction, for lack of a majority.",
-    "ringwise_repair_rounds_total": "Rounds of repair. In each, the node compares itself with every other member.",
-    "ringwise_repair_unanswered_total": "Comparisons with a member that repair could not finish.",
+    "ringwise_reads_past_transactions_total": (
+        "Reads that may have missed the changes of an unfinished transaction, because the node could not reach a "
+        "majority of the copies to learn its outcome."
+    ),
+    "ringwise_repair_rounds_total": (
+        "Rounds of the background repair. In each round, the node compares its data with that of every other member."
+    ),
+    "ringwise_repair_unanswered_total": (
+        "Times that the repair could not finish comparing this node's data with that of another member."
+    ),
     "ringwise_repair_differing_keys_total": (
-        "Keys that differed when repair first compared them. This includes keys that were being written at that moment."
+        "Keys whose copies on two nodes differed when the repair first compared them. This includes keys that "
+        "were being written at that moment."
     ),
     "ringwise_repair_keys_total": "Keys that repair has updated, on this node (received) or on others (sent).",
     "ringwise_tombstones": "Deleted and expired records that wait to be removed.",
@@ -168,8 +205,8 @@ TEXTS = {
         "Writes that the node has sent to one node of another data centre, which passes them on to the owners there."
     ),
     "ringwise_relayed_writes_repeated_total": (
-        "Times that a write for another data centre had to be sent again, directly to an owner, after it was first "
-        "sent through a relay."
+        "A write reaches another data centre through one node there, which passes it on to the owners. This "
+        "metric counts the times that the write then had to be sent again, directly to an owner."
     ),
     "ringwise_merges_total": "Values that the merge functions of buckets have made from conflicting writes.",
     "ringwise_merges_failed_total": "Calls of merge functions that failed.",
@@ -178,27 +215,32 @@ TEXTS = {
     ),
     "ringwise_memory_bytes": "Estimated memory by use: the memtable, cached records, cached blocks, and memory buckets.",
     "ringwise_evicted_keys_total": "Keys that this node has evicted from buckets with the engine `memory`.",
-    "ringwise_compaction_backlog_bytes": "About how much RocksDB has to rewrite until its levels are in order.",
+    "ringwise_compaction_backlog_bytes": (
+        "An estimate of the bytes that the pending compactions of RocksDB have to rewrite."
+    ),
     "ringwise_scrub_ended_timestamp_seconds": (
         "When the node last finished checking all its records for damage (the scrub), or 0 if it never has."
     ),
     "ringwise_backup_timestamp_seconds": (
-        "When the last backup that included this node began, or 0 if that is unknown or in the future. The kind "
-        "`good` counts backups with all acknowledged writes, and `complete` those that also include all members. For "
-        "the cluster, take the latest time of all nodes."
+        "When the last backup that included this node began, or 0 if that is unknown or in the future. With the "
+        "kind `good`, it is the last backup that has all acknowledged writes. With `complete`, it is the last "
+        "such backup from which no member is missing. For the whole cluster, take the maximum over all nodes."
     ),
     "ringwise_scrub_progress_ratio": (
         "The progress of the node's check of all its records for damage (the scrub), from 0 to 1. It is 0 between two "
         "checks."
     ),
     "ringwise_slots_without_tree": (
-        "Slots whose Merkle trees and key counts the node has yet to rebuild. The background repair waits for them."
+        "Slots for which the node has yet to rebuild its key counts and its hash trees (Merkle trees). The "
+        "background repair needs these trees, so it waits until they are rebuilt."
     ),
     "ringwise_flush_pressure_ratio": (
         "How full the memory for recent writes (the memtable) is. At 1 it is due to be written to disk, and above 2 "
         "the node refuses writes."
     ),
-    "ringwise_disk_bytes": "Size of the files in the data directory, by kind.",
+    "ringwise_disk_bytes": (
+        "Size of the files in the data directory, by kind: the commit log (log) or the stored data (tables)."
+    ),
     "ringwise_disk_free_bytes": "Free space of the file system with the data directory, if it reports a size.",
     "ringwise_disk_reserve_bytes": (
         "Free space that the members on this file system need for flushes and compactions. With less, the disk counts as full."
@@ -210,7 +252,7 @@ TEXTS = {
     "process_start_time_seconds": "When the node was started, in seconds since 1970.",
     "process_max_fds": "How many files and connections the process may have open.",
     "process_open_fds": "Open files and connections.",
-    "process_resident_memory_bytes": "Memory of the process.",
+    "process_resident_memory_bytes": "The resident memory (RSS) of the node's process.",
 }
 
 _OPEN_FILES = Path("/proc/self/fd")

@@ -20,7 +20,7 @@ the node uses. `COMMAND DOCS NAME` describes any served command.
 
 ## Served
 
-These take the arguments that they take in Redis. [Differences](../use/differences.md) has the limits, and says what happens if
+These commands take the same arguments as in Redis. [Differences](../use/differences.md) has the limits, and says what happens if
 two clients write one key.
 """
 # Commands of Redis that do less or something else here, so that the page shows their summaries.
@@ -50,7 +50,7 @@ def _lines() -> Iterator[str]:
     yield from (f"| {group} | {_names(names)} |" for group, names in sorted(groups.items()))
     yield "\n### Commands that differ\n"
     yield from (f"- `{name.upper()}`: {served[name].summary}." for name in sorted(_DIFFERENT))
-    yield f"- {_names([*_WITHOUT_EFFECT])}: Accepted, but change nothing and show nothing."
+    yield f"- {_names([*_WITHOUT_EFFECT])}: These commands are accepted, but they change nothing and return no data."
     yield "\n### Commands that Redis 7.2 lacks\n"
     sentinel = [name for name in own if name.startswith("sentinel ")]
     ours = [name for name in own if name.startswith("rw.")]
@@ -86,7 +86,8 @@ def _refused(commands: dict[str, str]) -> Iterator[str]:
     """Yields the lines of the section on refused commands, given the reason for each. Commands with the same reason share a
     row of its table.
     """
-    yield "## Refused\n\nThe error gives the same reason.\n\n| command | it is refused because it |\n| --- | --- |"
+    yield "## Refused\n\nA node answers these commands with an error, which gives the reason in this table.\n"
+    yield "| command | it is refused because it |\n| --- | --- |"
     alike: dict[str, list[str]] = {}
     for name in sorted(commands):
         alike.setdefault(commands[name], []).append(name)

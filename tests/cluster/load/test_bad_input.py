@@ -162,7 +162,7 @@ def test_truncated_requests_are_forgotten(watched: Cluster) -> None:
         (["GET", "a", "b"], b"-ERR wrong number of arguments for 'get' command"),
         (["NONSENSE", "a"], b"-ERR unknown command 'NONSENSE'"),
         (["N" * 100_000], b"-ERR unknown command 'NNN"),
-        (["SWAPDB", "0", "1"], b"-ERR SWAPDB is not served: it needs one order"),
+        (["SWAPDB", "0", "1"], b"-ERR SWAPDB is not served: it would have to swap"),
         (["GET", "k" * 1_000_000], b"-ERR the key has 1000000 bytes"),
     ],
     ids=lambda each: " ".join(each)[:24] if isinstance(each, list) else "",

@@ -149,5 +149,5 @@ def test_watch_of_several_keys_is_refused() -> None:
 
 def test_commands_that_are_not_served_say_why() -> None:
     connection = Connection(FakeNode())
-    assert connection.run("swapdb", "0", "1").startswith(b"-ERR SWAPDB is not served: it needs one order")
+    assert connection.run("swapdb", "0", "1").startswith(b"-ERR SWAPDB is not served: it would have to swap")
     assert connection.run("nonsense").startswith(b"-ERR unknown command 'nonsense'")

@@ -114,11 +114,11 @@ ACL = (
     _row("getuser", 3, OF_USERS, NO_KEYS, acl.getuser, "Describes a user"),
     _row("list", 2, OF_USERS, NO_KEYS, acl.list_, "Returns the rules of all users"),
     _row("load", -2, OF_USERS, NO_KEYS, acl.load,
-         "Takes the text of an ACL file as its argument, and sets all its users at once. PRUNE removes all other "
-         "users: text [PRUNE]"),
+         "Sets all users of an ACL file at once. The argument is the text of the file. With PRUNE after it, all "
+         "other users are removed"),
     _row("log", -2, OF_USERS, NO_KEYS, acl.log, "Returns what this node has denied last: [count | RESET]"),
     _row("setuser", -3, OF_USERS, NO_KEYS, acl.setuser,
-         "Creates or changes a user on all nodes. The rule db=name,… confines it to buckets"),
+         "Creates or changes a user on all nodes. The rule db=name,… confines the user to the named buckets"),
     _row("users", 2, OF_USERS, NO_KEYS, acl.users, "Returns the names of all users"),
     _row("whoami", 2, ABOUT, NO_KEYS, acl.whoami, "Returns the user of this connection"),
 )
@@ -141,7 +141,8 @@ CLIENT = (
     _row("caching", 3, ABOUT, NO_KEYS, tracking.caching, "Says whether the keys of the next command are tracked: YES | NO"),
     _row("trackinginfo", 2, ABOUT, NO_KEYS, tracking.info, "Returns the options of CLIENT TRACKING"),
     _row("getredir", 2, ABOUT, NO_KEYS, tracking.getredir, "Returns the connection that gets the invalidations of this one"),
-    _row("reply", 3, ABOUT, NO_KEYS, connection.client_reply, "Drops later replies, or the next one: ON | OFF | SKIP"),
+    _row("reply", 3, ABOUT, NO_KEYS, connection.client_reply,
+         "Turns the replies to this connection OFF or ON, or with SKIP drops the next reply"),
     _row("unpause", 2, ABOUT, NO_KEYS, _answers(DONE), "Accepted. No client is paused"),
 )
 COMMAND = (
@@ -171,7 +172,8 @@ SCRIPT = (
     _row("load", 3, ABOUT, NO_KEYS, scripts.script_load, "Gives a script to all nodes, and returns its SHA-1"),
     _row("exists", -3, ABOUT, NO_KEYS, scripts.script_exists, "Says which scripts the cluster has"),
     _row("flush", -2, ABOUT, NO_KEYS, scripts.script_flush, "Lets all nodes forget their scripts"),
-    _row("kill", 2, ABOUT, NO_KEYS, scripts.script_kill, "Answers NOTBUSY, because a script ends by itself at its limit"),
+    _row("kill", 2, ABOUT, NO_KEYS, scripts.script_kill,
+         "Always answers NOTBUSY. A script ends by itself when it reaches its time limit, --script-ms-max"),
 )
 PUBSUB = (
     _row("channels", -2, "pubsub loading stale", NO_KEYS, pubsub.channels,
@@ -195,31 +197,36 @@ SENTINEL = (
     _row("slaves", 3, ABOUT, NO_KEYS, sentinel.replicas, "Does what REPLICAS does"),
 )
 DEBUG = (
-    _row("sleep", 3, "admin", NO_KEYS, server_info.debug_sleep, "Answers after a pause. Needs --debug-commands"),
+    _row("sleep", 3, "admin", NO_KEYS, server_info.debug_sleep,
+         "Answers after the given number of seconds. The node must run with --debug-commands"),
 )
 SLOWLOG = (
     _row("get", -2, "admin loading stale", NO_KEYS, statistics.slowlog_get,
-         "Returns the last slow commands of this node's clients, each with the nodes that were late: [count]"),
+         "Returns the last slow commands of this node's clients. Each entry also names the nodes that answered "
+         "late. Arguments: [count]"),
     _row("len", 2, "admin loading stale", NO_KEYS, statistics.slowlog_len, "Returns the number of entries"),
     _row("reset", 2, "admin loading stale", NO_KEYS, statistics.slowlog_reset, "Removes all entries"),
 )
 LATENCY = (
     _row("histogram", -2, "admin loading stale", NO_KEYS, statistics.latency_histogram,
-         "Estimates how long commands took, from one in 16: [command …]"),
+         "Returns estimates of how long commands took, because the node times only one command in 16. Arguments: "
+         "[command …]"),
     _row("history", 3, "admin loading stale", NO_KEYS, _answers([]), "Returns nothing, because the latency monitor is off"),
     _row("latest", 2, "admin loading stale", NO_KEYS, _answers([]), "Returns nothing, because the latency monitor is off"),
     _row("reset", -2, "admin loading stale", NO_KEYS, _answers(0), "Returns 0, because the latency monitor is off"),
 )
 MEMORY = (
-    _row("usage", -3, "readonly", (2, 2, 1), key_info.memory_usage, "Returns the bytes that a key takes on one owner"),
+    _row("usage", -3, "readonly", (2, 2, 1), key_info.memory_usage, "Returns the size of one copy of a key, in bytes"),
 )
 OBJECT = (
     _row("encoding", 3, "readonly", (2, 2, 1), key_info.object_encoding,
-         "Returns raw, because values are stored as they come"),
+         "Returns raw for every key, because Ringwise does not have the encodings of Redis"),
     _row("freq", 3, "readonly", (2, 2, 1), key_info.object_freq,
-         "Refused: it needs one count of a key's uses, and each owner sees only some of them"),
+         "Refused: it needs the number of all accesses to a key, but each node with a copy sees only some of the "
+         "accesses"),
     _row("idletime", 3, "readonly", (2, 2, 1), key_info.object_idletime,
-         "Refused: it needs the time of a key's last use, and each owner sees only some uses"),
+         "Refused: it needs the time of the last access to a key, but each node with a copy sees only some of the "
+         "accesses"),
     _row("refcount", 3, "readonly", (2, 2, 1), key_info.object_refcount, "Returns 1, because keys share no values"),
 )
 CLUSTER = (
@@ -235,7 +242,8 @@ CLUSTER = (
     _row("myid", 2, "stale", NO_KEYS, cluster.my_id, "Returns the id of this node"),
     _row("myshardid", 2, "stale", NO_KEYS, cluster.my_id, "Does what MYID does, because slots share no fixed group of owners"),
     _row("nodes", 2, "stale", NO_KEYS, cluster.nodes, "Lists all members, one in each line"),
-    _row("replicas", 3, "admin stale", NO_KEYS, cluster.replicas, "Returns nothing, because no member follows another one"),
+    _row("replicas", 3, "admin stale", NO_KEYS, cluster.replicas,
+         "Returns an empty list, because Ringwise has no primaries that other nodes follow"),
     _row("shards", 2, ABOUT, NO_KEYS, cluster.shards, "Returns groups of slots with the same owners"),
     _row("slots", 2, ABOUT, NO_KEYS, cluster.slots, "Returns ranges of slots with their owners, a live one first"),
     _row("slaves", 3, "admin stale", NO_KEYS, cluster.replicas, "Does what REPLICAS does"),
@@ -317,9 +325,10 @@ TABLE = CommandTable((
     _row("decrby", 3, "write denyoom fast", ONE_KEY, counters.decrby, "Subtracts from a number"),
     _row("del", -2, "write", ALL_KEYS, strings.delete, "Deletes keys, and returns how many existed"),
     _row("delex", -2, "write fast", ONE_KEY, strings.delex,
-         "Deletes a key if it exists; with IFEQ only if it has this value, with IFNE only if it has another one: "
-         "key [IFEQ value | IFNE value]", group="string"),
-    _row("delifeq", 3, "write fast", ONE_KEY, strings.delifeq, "Deletes a key if it has this value", group="string"),
+         "Deletes a key. With IFEQ, it does so only if the key has the given value, and with IFNE only if the key "
+         "has another value. Arguments: key [IFEQ value | IFNE value]", group="string"),
+    _row("delifeq", 3, "write fast", ONE_KEY, strings.delifeq,
+         "Deletes a key if it has the given value. Arguments: key value", group="string"),
     _row("discard", 1, FREE, NO_KEYS, multi.discard, "Drops the commands since MULTI"),
     _row("dump", 2, "readonly", ONE_KEY, serialized.dump, "Returns the value of a key in the format of Redis."),
     _row("echo", 2, FREE, NO_KEYS, connection.echo, "Returns the argument"),
@@ -348,7 +357,7 @@ TABLE = CommandTable((
     _family("function", "noscript", FUNCTION, "Commands about libraries of functions"),
     _row("flushall", -1, "write", NO_KEYS, buckets.flushall, "Empties all buckets, on every node", barrier=True),
     _row("flushdb", -1, "write", NO_KEYS, buckets.flushdb,
-         "Empties the selected bucket, on every node: [ASYNC | SYNC], which do the same", barrier=True),
+         "Empties the selected bucket, on every node. The options ASYNC and SYNC make no difference", barrier=True),
     _row("geoadd", -5, "write denyoom", ONE_KEY, geo.geoadd,
          "Puts members of a sorted set at places: key [NX | XX] [CH] longitude latitude member …"),
     _row("geodist", -4, "readonly", ONE_KEY, geo.geodist, "Returns the distance between two members"),
@@ -419,7 +428,8 @@ TABLE = CommandTable((
     _row("info", -1, ABOUT, NO_KEYS, server_info.info, "Returns figures about this node"),
     _row("keys", 2, "readonly", NO_KEYS, listing.keys, "Returns the keys that match a pattern, at most 100,000", all_keys=True),
     _row("lcs", -3, "readonly", (1, 2, 1), lcs.lcs,
-         "Returns the longest common subsequence of two values, of at most 4,096 bytes together: key key [LEN | IDX …]"),
+         "Returns the longest common subsequence of two values, which may have at most 4,096 bytes together. "
+         "Arguments: key key [LEN | IDX …]"),
     _row("lindex", 3, "readonly", ONE_KEY, lists.lindex, "Returns the element with an index"),
     _row("linsert", 5, "write denyoom", ONE_KEY, lists.linsert, "Inserts an element: key BEFORE | AFTER pivot element"),
     _row("llen", 2, "readonly fast", ONE_KEY, lists.llen, "Returns the number of elements"),
@@ -443,7 +453,9 @@ TABLE = CommandTable((
     _row("mget", -2, "readonly fast", ALL_KEYS, mget.mget, "Returns the newest values of several keys"),
     _row("monitor", 1, "admin noscript loading stale", NO_KEYS, monitor.monitor,
          "Shows the commands of this node's clients as they arrive", barrier=True),
-    _row("move", 3, "write fast", ONE_KEY, copy.move, "Copies a key to a bucket that lacks it, then deletes it here: key db"),
+    _row("move", 3, "write fast", ONE_KEY, copy.move,
+         "Copies a key to another bucket, unless it exists there, and then deletes the original. The two steps are "
+         "not atomic"),
     _row("mset", -3, "write denyoom", PAIRS, strings.mset, "Sets several keys; those of one group atomically"),
     _row("msetnx", -3, "write denyoom", PAIRS, strings.set_all_new,
          "Sets several keys, if none of them exists"),
@@ -478,13 +490,14 @@ TABLE = CommandTable((
          "Every owner serves reads without MOVED"),
     _row("readwrite", 1, FREE, NO_KEYS, partial(connection.readonly, reads_replicas=False), "Ends READONLY"),
     _row("rename", 3, "write", (1, 2, 1), copy.rename,
-         "Renames a key. Where that cannot be one transaction, it copies first, and deletes afterwards"),
+         "Renames a key. If that cannot be atomic, as during a partition, it first copies the key and then deletes "
+         "the old name"),
     _row("renamenx", 3, "write fast", (1, 2, 1), copy.rename_new,
          "Does what RENAME does, unless the destination exists"),
     _row("reset", 1, HANDSHAKE, NO_KEYS, connection.reset, "Makes this connection as good as new", barrier=True),
     _row("restore", -4, "write denyoom", ONE_KEY, serialized.restore, "Creates a key from a reply of DUMP."),
     _row("role", 1, FREE, NO_KEYS, sentinel.role,
-         "Returns master, except to a Sentinel client that has asked for a replica, which gets slave"),
+         "Returns master. Only a client that has asked for a replica in Sentinel mode gets the answer slave"),
     _row("rpop", -2, "write fast", ONE_KEY, lists.pop.variant(left=False),
          "Removes the last elements, and returns them: key [count]"),
     _row("rpoplpush", 3, "write denyoom", (1, 2, 1), pops.rpoplpush, "Does what LMOVE … RIGHT LEFT does"),
@@ -610,7 +623,7 @@ TABLE = CommandTable((
     _row("sunsubscribe", -1, SUBSCRIBES, NO_KEYS, partial(pubsub.unsubscribe, kind=SHARD_CHANNEL),
          "Ends subscriptions to these shard channels, or to all"),
     _row("save", 1, "admin", NO_KEYS, server_info.save,
-         "Flushes this node's memtable: a checkpoint of `btree`, and a snapshot of `memory`. Other clients do not wait"),
+         "Writes this node's recent writes from memory to the files of its storage engines. Other clients do not wait"),
     _row("time", 1, FREE, NO_KEYS, clock.time_, "Returns the time: seconds, microseconds"),
     _row("touch", -2, "readonly fast", ALL_KEYS, strings.exists, "Returns how many of the keys exist"),
     _row("ttl", 2, "readonly fast", ONE_KEY, expiry.ttl.variant(unit=EX), "Returns the time to live in seconds"),

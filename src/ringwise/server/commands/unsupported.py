@@ -15,9 +15,12 @@ NEVER: dict[str, str] = {
     **dict.fromkeys(("pfdebug", "pfselftest"), "tests the HyperLogLogs of Redis itself"),
     **dict.fromkeys(("failover", "psync", "replconf", "replicaof", "slaveof", "sync"), _REPLICATION),
     **dict.fromkeys(("migrate", "restore-asking"), _MIGRATION),
-    "swapdb": "needs one order of all changes to two buckets",
+    "swapdb": "would have to swap two buckets at the same moment on all nodes",
     **dict.fromkeys(("bgrewriteaof", "bgsave", "lastsave"), _DISK),
-    "waitaof": "waits for a file of Redis; with `--sync batch`, a node confirms a write only when it is on its disk",
+    "waitaof": (
+        "waits for Redis's append-only file, which Ringwise does not have; with `--sync batch`, a node confirms a "
+        "write only when it is on its disk"
+    ),
     "module": "loads compiled code into the node, which Ringwise does not do",
     "shutdown": "would let any client stop a node; send SIGTERM to its process, or `ringwise dev stop N`",
 }  # fmt: skip
@@ -32,14 +35,14 @@ SUBCOMMANDS: dict[str, dict[str, str]] = {
          "replicate", "reset", "saveconfig", "set-config-epoch", "setslot"),
         _AGREED,
     ),
-    "command": {"getkeysandflags": "needs all flags of Redis's key specifications; see COMMAND GETKEYS and ACL DRYRUN"},
+    "command": {"getkeysandflags": "needs flags of Redis's keys that Ringwise lacks; see COMMAND GETKEYS and ACL DRYRUN"},
     "latency": dict.fromkeys(("doctor", "graph"), "needs the latency monitor, which is off; see SLOWLOG"),
     "function": {
         **dict.fromkeys(("dump", "restore"), "uses Redis's own format; use FUNCTION LIST WITHCODE, and FUNCTION LOAD"),
-        "stats": "shows the one function that runs, and here many may run on many nodes; see FUNCTION LIST",
+        "stats": "shows the one function that Redis is running, but Ringwise runs many at a time; see FUNCTION LIST",
     },
     "memory": dict.fromkeys(
-        ("doctor", "malloc-stats", "purge", "stats"), "is about an allocator of Redis's; INFO memory shows what this node uses"
+        ("doctor", "malloc-stats", "purge", "stats"), "reports on Redis's allocator; INFO memory shows what this node uses"
     ),
     "script": {"debug": "needs the Lua debugger of Redis, which Ringwise does not have"},
 }  # fmt: skip
