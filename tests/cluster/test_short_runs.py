@@ -39,6 +39,7 @@ RUNS = {
     "bench.scale_cost 3": "| `INCR` | any node | # | 1.0 |",
     "bench.slow_disk --items 1000 --requests 100 --only ringwise": "| HGET | # (#) | # (#) |",
     "bench.tail src --uses counters --memory small --pairs 1 --seconds 0.2 --items 200": "| # (#) | # (#) | # |",
+    "bench.workload_pairs src --uses cache --connections 50 --pairs 1 --seconds 0.1 --items 200": "| # | # | # |",
     "bench.ycsb --no-limit --memory-mb 1 --times 0.5 --seconds 0.1 --systems lsm": "| load | lsm | - | # |",
     "checks.membership.sync_cost --keys 1000 --cases large --versions now --clients": "| now | # + # + # = # | # | # / # |",
     "checks.membership.many_nodes --nodes 4 --idle-seconds 0.5": "| 4 | # | # | # | # | # |",
