@@ -43,7 +43,9 @@ Results = dict[Member, dict[str, Any]]
 @click.argument(
     "directory", metavar="DIR", type=PathOrUrl(file_okay=False, readable=False, allow_dash=True, path_type=Path)
 )
-@click.option("--download", is_flag=True, help="DIR is on this machine, and the nodes send their files to it.")
+@click.option(
+    "--download", is_flag=True, help="Save the backup to DIR on this machine, instead of on each node's machine."
+)
 @click.option("--partial", is_flag=True, help="Make the backup even if some members are down or fail.")
 @click.option("--incremental", is_flag=True, help="With s3://: upload only the files that the last backups there lack.")
 @click.option(
@@ -79,7 +81,7 @@ def backup(
     node: NodeClient,
     as_json: bool,
 ) -> None:
-    """Save all data. DIR is a directory on each node's machine, or with --download on this one, or s3://BUCKET/PREFIX.
+    """Save all data. DIR is a directory on each node's machine, or s3://BUCKET/PREFIX.
 
     With - as DIR, the backup goes to stdout, as a tar archive for 'ringwise restore -'.
     """

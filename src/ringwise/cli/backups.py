@@ -31,7 +31,8 @@ STATE_TEXTS = {
 def backups(source: Path | str, as_json: bool) -> None:
     """List the backups in a directory on this machine, or at an s3:// URL, the oldest first.
 
-    To undo a mistake, choose a backup that ended before it. A size includes the files that a backup shares with other backups.
+    To undo a mistake, choose a backup that ended before the mistake. The size shown for a backup includes the files that it
+    shares with other backups.
     """
     catalog = catalog_at(source)
     for each in catalog:

@@ -50,10 +50,10 @@ def _rules(command: F) -> F:
         click.option(
             "--conditions",
             type=click.Choice(["agreed", "ordered"]),
-            help="How SET NX and scripts that write are decided. With 'agreed', they need a majority of the key's "
-            "copies, which makes them safe for locks. With 'ordered', they need only as many copies as their "
-            "consistency level asks for, which suits sessions and caches. Only an empty bucket can go back to "
-            "'agreed'.",
+            help="How many copies must answer SET NX and scripts that write. With 'agreed', these commands need a "
+            "majority of the key's copies, which makes them safe for locks. With 'ordered', they need only as many "
+            "copies as their consistency level asks for, which suits sessions and caches. Only an empty bucket can "
+            "go back to 'agreed'.",
         ),
         click.option(
             "--atomic/--no-atomic",

@@ -37,9 +37,9 @@ def _file_name(text: str) -> str:
 def certs(directory: Path, hosts: tuple[str, ...], name: str) -> None:
     """Make a certificate authority for development, and a node's certificate signed by that authority.
 
-    DIRECTORY gets ca.pem, ca-key.pem, NAME.pem and NAME-key.pem. A second run keeps the authority, and only makes
-    a certificate. If that replaces the certificate of a running node, the node loads it by itself. Certificates are valid for
-    localhost and every --host.
+    DIRECTORY gets ca.pem, ca-key.pem, NAME.pem and NAME-key.pem. A second run keeps the certificate authority, and only makes
+    a node's certificate. A running node loads a replaced certificate by itself. Certificates are valid for localhost and every
+    --host.
     """
     # Imported here: it takes longer to load than the other commands take to run.
     from ringwise.cli.authority import make_authority, make_certificate

@@ -26,7 +26,8 @@ ARCHIVE_REMEDY = "use another copy of the archive, or make a new backup"
 def check(directory: Path | str, as_json: bool) -> None:
     """Look for damage in the data directory of a stopped node, or in a backup. Changes nothing.
 
-    DIR may also be an archive of 'ringwise backup -', - for one on stdin, or an s3:// URL. It is unpacked into $TMPDIR.
+    DIR may also be an s3:// URL, or a tar archive that 'ringwise backup -' has written. With - as DIR, the archive is read
+    from stdin. Such a backup is unpacked into $TMPDIR.
     """
     raise_file_limit()
     try:

@@ -150,9 +150,9 @@ _subcommand("remove", "Let a node hand its data over to the others and leave; wa
 _subcommand(
     "partition",
     "Cut a node off from the other nodes, while clients still reach it.\n\n"
-    "The cut lasts until 'ringwise dev heal', or until the node restarts. By default, its connections to the others end at "
-    "once. With --direction in or out, the messages in that direction vanish, and the connections end after ten seconds, "
-    "when TCP gives them up. No new connection can be made.",
+    "The partition lasts until 'ringwise dev heal', or until the node restarts. By default, the node's connections "
+    "to other nodes end at once. With --direction in or out, the messages in that direction vanish, and the "
+    "connections time out after ten seconds. No new connection can be made.",
     _NODE,
     click.option(
         "--direction",

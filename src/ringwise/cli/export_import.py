@@ -77,7 +77,7 @@ def export(
 ) -> int:
     """Write all buckets, keys and libraries of functions as JSON Lines or as an RDB file, to FILE or to stdout.
 
-    Exit code 3 means that the RDB file was written, but lacks data that the chosen server cannot store.
+    Exit code 3 means that the RDB file was written, but lacks data that the server named by --rdb cannot store.
     """
     if chosen and not server:
         raise click.UsageError("--database needs --rdb")
@@ -184,10 +184,12 @@ def import_(
 ) -> int:
     """Copy keys and functions from a running Redis or from a file, and compare.
 
-    SOURCE is redis://[[USER]:PASSWORD@]HOST[:PORT][/DB], rediss://… for TLS, a file of `ringwise export`, or - for stdin.
-    A file may also be an RDB file of Redis or Valkey. JSON Lines may be in UTF-8 or UTF-16, and any file compressed with gzip.
-    A node of a Redis Cluster stands for the whole cluster, and a Sentinel for its master.
-    The password of Redis may also be in REDISCLI_AUTH. Run the command again to catch up with Redis.
+    SOURCE is redis://[[USER]:PASSWORD@]HOST[:PORT][/DB], or rediss://… for TLS. The password may also be in REDISCLI_AUTH.
+    Name any node to import a whole Redis Cluster, or a Sentinel to import its master. Run the command again to catch up with
+    Redis.
+
+    SOURCE may also be an RDB file of Redis or Valkey, a JSON Lines file of `ringwise export` (UTF-8 or UTF-16), or - for
+    stdin. Files may be compressed with gzip.
 
     The exit code is 0 if all keys and function libraries equal those of the source. It is 3 if some were skipped or there is
     a warning, and 4 if some differ.

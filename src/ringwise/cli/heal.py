@@ -38,10 +38,10 @@ def setting_text(delay_s: int) -> str:
 @at_node
 @as_json
 def heal(delay: int | None, node: NodeClient, as_json: bool) -> None:
-    """Let the cluster remove a machine that is down for DELAY, such as 30m, and refill members that come back empty.
+    """Let the cluster remove a machine that is down for DELAY, such as 30m, and refill members whose disks were emptied.
 
-    'ringwise heal off' turns healing off. Without DELAY, the command shows the setting. Writes at the level `one` may be
-    lost if only the removed machine had acknowledged them.
+    'ringwise heal off' turns automatic healing off. Without DELAY, the command shows the setting. When a machine is removed,
+    writes at the consistency level `one` may be lost if only that machine had acknowledged them.
     """
     reply = node.json("RW.MEMBERS", "STATUS")
     if "heal_after_s" not in reply:

@@ -84,13 +84,17 @@ def leave(name: str | None, node: NodeClient, as_json: bool, machine: str | None
 @click.option(
     "--datacenter", multiple=True, metavar="NAME", help="Remove all members of this data centre. May be repeated."
 )
-@click.option("--force", is_flag=True, help="Remove the data centre even if too few members are left to vote on that.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="With --datacenter, remove the data centre even if too few members are left to vote on its removal.",
+)
 @click.option(
     "--drop-bucket",
     multiple=True,
     metavar="NAME",
-    help="With --datacenter, agree to drop this bucket. That is required for each bucket with keys that have no "
-    "copy outside the removed data centre.",
+    help="With --datacenter, agree to drop this bucket. You must name each bucket that has keys with no copy outside "
+    "the removed data centre.",
 )
 @at_node
 @as_json
@@ -105,7 +109,7 @@ def remove(
 ) -> None:
     """Remove member NAME, or a whole machine, which is down for good. The others copy its slots from one another.
 
-    A write may be lost with it if fewer than a majority of its copies had acknowledged that write.
+    A write may be lost with the removed member if fewer than a majority of the key's copies had acknowledged it.
     """
     if machine is not None and not (name or datacenter or force or drop_bucket):
         text = f"is removed, and the others copy its slots; {WATCH}"
@@ -159,7 +163,7 @@ def rack(rack: str, names: tuple[str, ...], node: NodeClient, as_json: bool) -> 
 def regroup(node: NodeClient, as_json: bool) -> None:
     """Move slots so that fewer combinations of nodes hold all copies of a key.
 
-    Run this after the cluster has grown. Three failed nodes are then less likely to take all copies of some keys.
+    Run this after the cluster has grown. A failure of three nodes is then less likely to destroy all copies of some keys.
     Regrouping also shortens the slot map that cluster clients read.
     'ringwise plan --regroup' shows what would move.
     """
@@ -174,7 +178,8 @@ def regroup(node: NodeClient, as_json: bool) -> None:
 def pace(keys: int, node: NodeClient, as_json: bool) -> None:
     """Limit each node to copying KEYS keys a second when slots move.
 
-    The limit also applies to moves that are under way. 0 removes it, so that only the nodes' own limits apply.
+    The limit also applies to moves that are under way. 'ringwise pace 0' removes it, and each node copies at its usual rate
+    again.
     """
     text = f"each node copies at most {keys:,} keys a second" if keys else "the settings of each node count again"
     _change(node, as_json, text, "PACE", str(keys))
@@ -184,7 +189,7 @@ def pace(keys: int, node: NodeClient, as_json: bool) -> None:
 @at_node
 @as_json
 def abort(node: NodeClient, as_json: bool) -> None:
-    """Take back the change of the members that is under way. Slots that have moved move back."""
+    """Cancel the membership change that is under way, such as a join. Slots that have moved return to their old owners."""
     reply = node.json("RW.MEMBERS", "ABORT", timeout_s=DECISION_TIMEOUT_S)
     lines = [f"the change is taken back; {WATCH}"]
     lines += [f"{name} was down before it got any slot, and is removed" for name in reply.get("removed", ())]

@@ -91,7 +91,7 @@ def protecting(command: F) -> F:
         "--admin-password-file",
         type=FILE,
         help="A file with the admin passwords. Only an admin may then change members, buckets and users, or run "
-        "backup, restore, recover, compact and MONITOR. Other nodes need an admin password too.",
+        "backup, restore, undo, recover, compact and MONITOR. Give this option to all nodes.",
     )
     certificate = click.option(
         "--tls-cert", type=FILE, help="The node's certificate (PEM). With it, every port uses TLS."

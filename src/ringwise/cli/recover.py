@@ -42,8 +42,8 @@ UNDONE = "A key that was deleted meanwhile may come back, and a lock that is hel
 @click.option(
     "--data-dir",
     type=NonEmptyPath(exists=True, file_okay=False, path_type=Path),
-    help="Recover one stopped node instead of the cluster. The node with this directory can then start without its "
-    "lost commit log or lost records.",
+    help="Recover the stopped node with this data directory, instead of the cluster. The node gives up the damaged "
+    "part of its commit log or its damaged records for good, and can then start again.",
 )
 @click.option(
     "--force",
@@ -53,8 +53,8 @@ UNDONE = "A key that was deleted meanwhile may come back, and a lock that is hel
 @click.option(
     "--snapshot",
     is_flag=True,
-    help="With --data-dir, let this node accept the older state of the other members. Use this after all members were "
-    "put back to snapshots of their disks.",
+    help="With --data-dir, let this node accept members whose disk snapshots are older than its own. Use this after "
+    "you have restored all members from snapshots.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @at_node

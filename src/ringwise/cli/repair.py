@@ -29,8 +29,8 @@ COUNTERS = ("comparisons", "equal", "unanswered", "differing", "received", "sent
 def repair(slot: int | None, watch: bool, node: NodeClient, as_json: bool) -> None:
     """Compare a node's data with the copies on all other nodes, and bring both sides up to date.
 
-    With --watch, exit code 0 means that all slots were compared with all their owners, and that no difference stays.
-    Otherwise, the command says what it left out.
+    With --watch, exit code 0 means that all copies of all slots were compared, and that no difference remains. Otherwise, the
+    command says what it could not compare or repair.
     """
     before = node.json("RW.REPAIR", "STATUS")
     node.call("RW.REPAIR", *(() if slot is None else ("SLOT", str(slot))))

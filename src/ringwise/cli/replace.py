@@ -19,8 +19,8 @@ from ringwise.cli.output import print_result
 def replace(old: str | None, node: NodeClient, as_json: bool, machine: str | None = None) -> None:
     """Declare the data of member OLD lost, so that an empty node named OLD can take its place.
 
-    OLD, or the whole machine, must be down. A write may be lost with it if fewer than a majority of its copies had
-    acknowledged that write.
+    OLD must be down; with --machine, the whole machine must be down. A write may be lost with the old data if fewer than a
+    majority of the key's copies had acknowledged it.
     """
     if machine is not None and old is None:
         outcome = (

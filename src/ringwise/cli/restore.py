@@ -122,9 +122,9 @@ def restore(
 ) -> int:
     """Fill a new cluster of any size from a backup, or restore one bucket into a running cluster.
 
-    DIR is a backup on this machine, or a directory or an s3:// URL with several, of which the newest finished one is taken.
-    It may also be an archive of 'ringwise backup -', or - for one on stdin.
-    The files of an archive or a URL pass through $TMPDIR. An interrupted restore goes on where it has stopped.
+    DIR is a directory on this machine or an s3:// URL. If it holds several backups, the newest finished one is restored. DIR
+    may also be a tar archive that 'ringwise backup -' has written; with - as DIR, the archive is read from stdin. Files from
+    an archive or from S3 pass through $TMPDIR. An interrupted restore continues where it stopped.
 
     With --bucket, exit code 3 means that some keys were not restored. Exit code 4 means that some keys existed already, and
     have kept their values; see --merge.

@@ -204,8 +204,8 @@ PORT = click.IntRange(1, 65535)
     "--advertise",
     type=_host_and_any_port,
     metavar="HOST[:PORT]",
-    show_default="--host. If that is a wildcard, the address from which this machine reaches a node of --join, or the address "
-    "of its host name",
+    show_default="--host. With a wildcard such as 0.0.0.0, the default is this machine's address on the route to a "
+    "node of --join, or else the address of its host name",
     help="The address at which other nodes reach the peer port.",
 )
 @click.option(
@@ -218,13 +218,13 @@ PORT = click.IntRange(1, 65535)
 @click.option(
     "--advertise-http-port",
     type=PORT,
-    show_default="--http-port, shifted by as much as --advertise-clients shifts --port",
+    show_default="--http-port plus the offset from --port to the port of --advertise-clients",
     help="The port at which clients reach --http-port through a port mapping.",
 )
 @click.option(
     "--advertise-cluster-port",
     type=PORT,
-    show_default="--cluster-port, shifted by as much as --advertise-clients shifts --port",
+    show_default="--cluster-port plus the offset from --port to the port of --advertise-clients",
     help="The port at which clients reach --cluster-port through a port mapping.",
 )
 @click.option(
@@ -233,8 +233,8 @@ PORT = click.IntRange(1, 65535)
     callback=_seeds,
     metavar="HOST:PORT,…",
     help="The peer addresses of some nodes of the cluster, which may include this node. A new node waits until one "
-    "of them admits it. If all listed nodes are new too, they found a cluster together, as soon as the "
-    "number of nodes given by --expect are up with the same list.",
+    "of them admits it. If all listed nodes are new too, they form a new cluster as soon as enough of them "
+    "(--expect) are up with the same list.",
 )
 @click.option(
     "--processes",
@@ -254,8 +254,8 @@ PORT = click.IntRange(1, 65535)
     "--rejoin/--no-rejoin",
     default=True,
     show_default=True,
-    help="Only for a machine with --processes that is started after all its nodes have left the cluster. With "
-    "--rejoin, the machine joins again with new nodes. With --no-rejoin, it exits.",
+    help="What a machine with --processes does if it is started after all its nodes have left the cluster: join "
+    "again with new nodes (--rejoin), or exit (--no-rejoin).",
 )
 @protecting
 @click.option(
@@ -473,8 +473,9 @@ def serve(
 ) -> None:
     """Run one node, or one for each core.
 
-    With an empty data directory, the node founds a new cluster, or with --join it joins one. With a directory that has been
-    used before, it returns to its cluster under its old name. SIGHUP makes it read passwords and certificates again.
+    With an empty data directory, the node starts a new cluster, or joins the cluster given by --join. With a directory that
+    has been used before, the node returns to its cluster under its old name. SIGHUP makes the node read passwords and
+    certificates again.
 
     You can set each option as an environment variable, such as RINGWISE_SERVE_DATA_DIR for --data-dir. The command line
     overrides the variables, and the variables override --config.

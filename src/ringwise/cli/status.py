@@ -43,7 +43,7 @@ Row = tuple[str, ...]
 
 
 @click.command()
-@click.option("--watch", is_flag=True, help="Wait until no change of the members is under way, and show its progress.")
+@click.option("--watch", is_flag=True, help="Show the progress of a membership change, such as a join, until it ends.")
 @at_node
 @as_json
 def status(watch: bool, node: NodeClient, as_json: bool) -> None:

@@ -70,7 +70,7 @@ TEXTS = {
     ),
     "ringwise_hot_key_share_ratio": (
         "The share of the commands that each hot key gets, for up to five keys. A key is hot if it gets at least 5% "
-        "of the commands, and 100 a second. Keys are percent-encoded."
+        "of the commands and at least 100 commands a second. Keys are percent-encoded."
     ),
     "ringwise_bucket_requests_total": (
         "Requests of this node's clients, by bucket. A Redis command counts once, and an HTTP request once for "
@@ -90,8 +90,8 @@ TEXTS = {
     "ringwise_tracking_restarts_total": "Times that clients with CLIENT TRACKING were told to drop their caches.",
     "ringwise_errors_total": "Error replies to Redis commands, by the first word of the error.",
     "ringwise_refused_commands_total": (
-        "Commands that were refused because Ringwise does not support them, by name. Of the names that are not "
-        "Redis commands at all, only the first 64 get a label, and the rest count as `other`."
+        "Commands that were refused because Ringwise does not support them, by name. Names that Redis does not know "
+        "either get at most 64 labels; further ones count as `other`."
     ),
     "ringwise_http_requests_total": "HTTP requests that were answered, by status.",
     "ringwise_http_request_duration_seconds": (
@@ -102,8 +102,8 @@ TEXTS = {
         "The most client connections that the node accepts at a time, by protocol (redis or http)."
     ),
     "ringwise_admission_places": (
-        "How many connections and HTTP requests may run commands at the same time. Further ones wait. One kind of "
-        "command may take at most half of these places."
+        "How many connections and HTTP requests may run commands at the same time. Further ones wait. At most half "
+        "of this number may run the same kind of command."
     ),
     "ringwise_admission_waiting": (
         "Connections and HTTP requests that wait for their turn, because the node is overloaded."
@@ -157,8 +157,8 @@ TEXTS = {
         "these writes instead."
     ),
     "ringwise_unreserved_turns_total": (
-        "Batches of read-modify-write commands, such as INCR, that ran although a majority of the owners had not "
-        "reserved their keys for them. Another node may have changed the same keys at the same time."
+        "Batches of read-modify-write commands, such as INCR, that ran without a lock on a majority of their keys' "
+        "copies. Another node may have changed the same keys at the same time."
     ),
     "ringwise_reservations_ended_early_total": (
         "A node reserves a key while it runs a read-modify-write command such as INCR. This metric counts the "
@@ -222,9 +222,9 @@ TEXTS = {
         "When the node last finished checking all its records for damage (the scrub), or 0 if it never has."
     ),
     "ringwise_backup_timestamp_seconds": (
-        "When the last backup that included this node began, or 0 if that is unknown or in the future. With the "
-        "kind `good`, it is the last backup that has all acknowledged writes. With `complete`, it is the last "
-        "such backup from which no member is missing. For the whole cluster, take the maximum over all nodes."
+        "When the last backup that included this node began, or 0 if that time is unknown or in the future. The kind "
+        "`good` counts only backups that have all acknowledged writes. The kind `complete` also requires that no "
+        "member is missing. For the whole cluster, take the maximum over all nodes."
     ),
     "ringwise_scrub_progress_ratio": (
         "The progress of the node's check of all its records for damage (the scrub), from 0 to 1. It is 0 between two "

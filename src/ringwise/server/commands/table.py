@@ -114,8 +114,8 @@ ACL = (
     _row("getuser", 3, OF_USERS, NO_KEYS, acl.getuser, "Describes a user"),
     _row("list", 2, OF_USERS, NO_KEYS, acl.list_, "Returns the rules of all users"),
     _row("load", -2, OF_USERS, NO_KEYS, acl.load,
-         "Sets all users of an ACL file at once. The argument is the text of the file. With PRUNE after it, all "
-         "other users are removed"),
+         "Creates or changes all users of an ACL file at once. PRUNE also removes the users that the file lacks. "
+         "Arguments: text-of-the-file [PRUNE]"),
     _row("log", -2, OF_USERS, NO_KEYS, acl.log, "Returns what this node has denied last: [count | RESET]"),
     _row("setuser", -3, OF_USERS, NO_KEYS, acl.setuser,
          "Creates or changes a user on all nodes. The rule db=name,… confines the user to the named buckets"),
@@ -343,7 +343,8 @@ TABLE = CommandTable((
     _row("evalsha_ro", -3, "readonly movablekeys noscript", NO_KEYS, scripts.evalsha.variant(read_only=True),
          "Does what EVALSHA does, and refuses writes", find_keys=_OF_SCRIPT),
     _row("exec", 1, ABOUT, NO_KEYS, exec.exec_,
-         "Runs the commands since MULTI as one transaction"),
+         "Runs the commands since MULTI as one transaction. Without WATCH, it may split them into pieces that can "
+         "fail separately, for example during a partition"),
     _row("exists", -2, "readonly fast", ALL_KEYS, strings.exists, "Returns how many of the keys exist"),
     _row("expire", -3, "write fast", ONE_KEY, expiry.expire, "Sets the time to live in seconds: key seconds [NX | XX | GT | LT]"),
     _row("expireat", -3, "write fast", ONE_KEY, expiry.expire.variant(unit=EXAT), "Sets the expiry as a Unix time in seconds"),
@@ -497,7 +498,7 @@ TABLE = CommandTable((
     _row("reset", 1, HANDSHAKE, NO_KEYS, connection.reset, "Makes this connection as good as new", barrier=True),
     _row("restore", -4, "write denyoom", ONE_KEY, serialized.restore, "Creates a key from a reply of DUMP."),
     _row("role", 1, FREE, NO_KEYS, sentinel.role,
-         "Returns master. Only a client that has asked for a replica in Sentinel mode gets the answer slave"),
+         "Returns master. It returns slave only to a client that has just asked for a replica with SENTINEL REPLICAS"),
     _row("rpop", -2, "write fast", ONE_KEY, lists.pop.variant(left=False),
          "Removes the last elements, and returns them: key [count]"),
     _row("rpoplpush", 3, "write denyoom", (1, 2, 1), pops.rpoplpush, "Does what LMOVE … RIGHT LEFT does"),
