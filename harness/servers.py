@@ -24,6 +24,7 @@ from typing import Self
 
 import hiredis
 
+from harness import tls
 from harness.generator import command
 from harness.ports import free_base, free_ports
 from harness.preloaded import RINGWISE
@@ -46,7 +47,7 @@ class BenchmarkError(Exception):
 
 def ask(port: int, *words: str, timeout_seconds: float = 5.0) -> object:
     """One command on a connection of its own; an error answer comes back as an exception object."""
-    with socket.create_connection(("127.0.0.1", port), timeout_seconds) as connection:
+    with tls.connect("127.0.0.1", port, timeout_seconds) as connection:
         return exchange(connection, *(word.encode() for word in words))
 
 
@@ -290,6 +291,11 @@ def port_options(port: int) -> list[str]:
     return ["--port", str(port), "--http-port", str(port + 1000), "--peer-port", str(port + 2000)]
 
 
+def _ports_of_a_kind(processes: int) -> int:
+    """Returns how many ports in a row one `ringwise serve` needs. Each process has an HTTP port after the shared one."""
+    return 1 + processes
+
+
 class Node:
     """One `ringwise serve`, which can be started behind another command: `prlimit --nofile=…`, `env NAME=VALUE`."""
 
@@ -302,10 +308,17 @@ class Node:
         self.process: Process | None = None
 
     @classmethod
-    def at(cls, directory: Path, name: str, *options: str, port: int = 0, data: Path | None = None) -> Self:
-        """With its log in this directory. By default, it has its data there, too, and free ports."""
-        port, data = port or free_base(1), data or directory / name
-        given = ["--name", name, "--data-dir", str(data), *port_options(port), *options]
+    def at(
+        cls, directory: Path, name: str, *options: str, port: int = 0, data: Path | None = None, processes: int = 0
+    ) -> Self:
+        """Returns a node with its log in this directory. By default, it has its data there, too, and free ports.
+
+        With `processes`, it is a machine of so many members, which the cluster names. `name` is then its rack, because only
+        racks tell machines apart that have the same address.
+        """
+        port, data = port or free_base(_ports_of_a_kind(processes)), data or directory / name
+        identity = ["--processes", str(processes), "--rack", name] if processes else ["--name", name]
+        given = [*identity, "--data-dir", str(data), *port_options(port), *options]
         return cls(name, port, data, directory / f"{name}.log", given)
 
     @property
@@ -365,15 +378,21 @@ def serve(
     data: dict[int, Path] | None = None,
     count: int = NODES,
     form: bool = True,
+    processes: int = 0,
 ) -> list[Node]:
-    """Nodes, each a `ringwise serve` of its own; `data` says where some of them keep theirs. `form`: with a first write."""
-    first = free_base(count)
+    """Starts nodes, each a `ringwise serve` of its own, and returns them.
+
+    `data` says where some of them keep theirs. `form`: with a first write. With `processes`, each runs so many members.
+    """
+    spacing, members = _ports_of_a_kind(processes), count * (processes or 1)
+    first = free_base(count * spacing)
     directory.mkdir(parents=True, exist_ok=True)
     nodes = []
     for number in range(count):
         name, join = f"n{number + 1}", ["--join", nodes[0].seed] if number else []
-        given = [*join, "--expect", str(count), "--membership", "local", *options]
-        nodes.append(Node.at(directory, name, *given, port=first + number, data=(data or {}).get(number)))
+        given = [*join, "--expect", str(members), "--membership", "local", *options]
+        port = first + number * spacing
+        nodes.append(Node.at(directory, name, *given, port=port, data=(data or {}).get(number), processes=processes))
         stack.callback(nodes[-1].stop)
         nodes[-1].start(behind)
         until(nodes[-1].answers, f"{name} answers")  # so they mostly join in the order of their names

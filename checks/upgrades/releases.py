@@ -8,9 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import redis
+from harness.clients import client_of
 from harness.servers import BenchmarkError
-from redis.backoff import NoBackoff
-from redis.retry import Retry
 
 ROOT = Path(__file__).parents[2]
 VERSIONS = {
@@ -248,7 +247,7 @@ def set_up(port: int, release: str) -> None:
     run(port, [f"0 RW.BUCKET CREATE {name} {rules}" for name, rules in named_buckets(release).items()])
     if since(THIRD, release):
         run(port, [f"0 RW.BUCKET SET {GROUPED_NUMBER} GROUPED yes"])
-        with redis.Redis(port=port, socket_timeout=TIMEOUT_S) as client:
+        with client_of(port, TIMEOUT_S) as client:
             client.function_load(_LIBRARY)
     if since(FIFTH, release):
         run(port, [f"0 ACL SETUSER {USER} {_USER_RULES}", "0 RW.BUCKET SET carts QUOTA_MB 64 ATOMIC yes"])
@@ -257,8 +256,7 @@ def set_up(port: int, release: str) -> None:
 def run(port: int, commands: Iterable[str], level: str = "") -> dict[str, Any]:
     """The answer to each command. Its first word is its bucket. Raises BenchmarkError."""
     answers, selected = {}, "0"
-    once = Retry(NoBackoff(), 0)
-    with redis.Redis(port=port, protocol=3, decode_responses=True, socket_timeout=TIMEOUT_S, retry=once) as client:
+    with client_of(port, TIMEOUT_S) as client:
         client.response_callbacks.clear()  # the answers as they come
         if level:
             client.execute_command("RW.CONSISTENCY", level)

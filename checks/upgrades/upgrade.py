@@ -1,6 +1,6 @@
 """Upgrades a cluster from the last release, node by node, while clients write: one command that finds any loss.
 
-    python -m checks.upgrades.upgrade [--from RELEASE] [--rate OPERATIONS/S] [--logs DIRECTORY]
+    python -m checks.upgrades.upgrade [--from RELEASE] [--processes N] [--tls] [--rate OPERATIONS/S] [--logs DIRECTORY]
 
 Five nodes run the earlier version, which `git archive` takes from the history of this clone. They get keys of all types. Client
 processes (checks.workloads.keys, "mixed") use every node at `quorum`: GET, SET, DEL and INCR. At each step, the keys of
@@ -10,9 +10,12 @@ All the time, transfers race in a grouped bucket, on a hash tag and across group
 
     for each node:  its clients end ─▶ it stops ─▶ the clients of the others go on ─▶ it starts with this version ─▶ new clients
 
+With `--processes`, each node is a machine: one `ringwise serve --processes N`, which stops and starts as a whole. Its clients use
+the shared port. With `--tls`, all clients, commands and peers use TLS, with a certificate that is made for this run.
+
 Exits with 1 if a client gets an error, if something acknowledged is lost, if a deleted value is back, or if a key of the earlier
 version reads differently. So it does if members that run the earlier version get a topology that they cannot read (T6).
-A backup has to succeed after each node.
+A backup has to succeed after each node, and no process may crash.
 """
 
 from __future__ import annotations
@@ -35,10 +38,11 @@ from pathlib import Path
 from typing import Any
 
 import redis
-from harness import report, servers
+from harness import report, servers, tls
 from harness.clients import client_of
 from harness.ledger import Ledger, Operation
 from harness.load import Load
+from harness.ports import CLUSTER_PORT_OFFSET
 from harness.servers import Node
 from redis.lock import Lock
 
@@ -48,6 +52,7 @@ from checks.workloads.bank import Bank
 from checks.workloads.keys import ClientProcess
 from ringwise import __version__
 from ringwise.admin.node_client import Credentials, NodeClient
+from ringwise.cli.authority import make_authority, make_certificate
 from ringwise.cli.jobs import document_at
 from ringwise.core.cluster.formats import FORMAT
 
@@ -104,11 +109,12 @@ class Banks:
 class Upgrade:
     """The nodes and their clients."""
 
-    def __init__(self, nodes: list[Node], witness: Node, rate: float) -> None:
+    def __init__(self, nodes: list[Node], witness: Node, rate: float, processes: int) -> None:
         # Contexts name the nodes that wrote, so they differ between two clusters.
         self.reads = [each for each in reads(RELEASE, "changed:") if " RW." not in each]
         self._nodes = nodes
         self._witness = witness
+        self._processes = processes
         self._changes = 0
         self._rate = rate / len(nodes)
         self._loads: dict[str, ClientProcess] = {}  # by node
@@ -182,11 +188,18 @@ class Upgrade:
         command = [sys.executable, "-m", "ringwise.cli", *words, f"--port={self._nodes[0].port}"]
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
+    def _members(self, nodes: list[Node]) -> list[NodeClient]:
+        """Returns a client for each process of these nodes. It uses the cluster port, which processes do not share."""
+        numbers = range(self._processes or 1)
+        return [_admin_client(node.port + CLUSTER_PORT_OFFSET + number) for node in nodes for number in numbers]
+
     def _check_versions(self, upgraded: int) -> None:
-        older = ", ".join(node.name for node in self._nodes[upgraded:])
+        """Checks the topology format of each member, and the versions in `status`, after so many nodes are upgraded."""
+        members = self._members(self._nodes)
+        older = ", ".join(sorted(member.info("ringwise")["node"] for member in self._members(self._nodes[upgraded:])))
         if not older:
-            servers.until(lambda: all(_format(node) == FORMAT for node in self._nodes), "all have the newest format")
-        elif any(_format(node) != _format(self._witness) for node in self._nodes):
+            servers.until(lambda: all(_format(each) == FORMAT for each in members), "all have the newest format")
+        elif any(_format(each) != _format(_admin_client(self._witness.port)) for each in members):
             self.failures.append(f"{older} run the earlier version, and the topology has another format")
         status = self._command("status").stdout
         earlier = VERSIONS[RELEASE]
@@ -216,7 +229,7 @@ class Upgrade:
             return list(run(node.port, [f"0 {each}" for each in commands]).values())
 
         def release(node: Node, key: str) -> int:
-            with redis.Redis(port=node.port, socket_timeout=READABLE_S) as client:
+            with client_of(node.port, READABLE_S) as client:
                 client.set(f"{key}:released", "token", nx=True)
                 together.wait()
                 return client.register_script(Lock.LUA_RELEASE_SCRIPT)([f"{key}:released"], ["token"])
@@ -250,17 +263,31 @@ class Upgrade:
                 wrong += Ledger(self.story.keys).lost(client, patience_s=READABLE_S).values()
                 wrong += Ledger(counters=self.story.counters).lost(client).values()
             wrong += differences(node.port, expected)
+            # A supervisor restarts a process that crashes, so the clients may not notice.
+            wrong += [f"{node.name}: {line}" for line in node.log.read_text().splitlines() if " process_ended " in line]
         self.failures += wrong
 
 
-def _format(node: Node) -> int:
-    return document_at(NodeClient("127.0.0.1", node.port, Credentials())).format
+def _admin_client(port: int) -> NodeClient:
+    return NodeClient("127.0.0.1", port, Credentials(tls=tls.context()))
 
 
-def _start_witness(stack: ExitStack, data: Path, earlier: Sequence[str]) -> Node:
+def _format(member: NodeClient) -> int:
+    return document_at(member).format
+
+
+def _set_up_tls(directory: Path) -> list[str]:
+    """Makes an authority and a certificate there, and switches all clients to TLS. Returns the options of `ringwise serve`."""
+    make_authority(directory)
+    make_certificate(directory, "node", ["127.0.0.1"])
+    tls.trust(directory / "ca.pem")
+    return [f"--tls-cert={directory}/node.pem", f"--tls-key={directory}/node-key.pem", f"--tls-ca={directory}/ca.pem"]
+
+
+def _start_witness(stack: ExitStack, data: Path, earlier: Sequence[str], security: Sequence[str]) -> Node:
     port = servers.free_base(1)
     options = [f"--port={port}", f"--http-port={port + 1000}", f"--peer-port={port + 2000}", f"--data-dir={data}"]
-    witness = Node("witness", port, data, data.with_suffix(".log"), options)
+    witness = Node("witness", port, data, data.with_suffix(".log"), [*options, *security])
     stack.callback(witness.stop)
     witness.start(earlier)
     servers.until(witness.takes_writes, "the witness takes writes")
@@ -274,23 +301,32 @@ def work(given: argparse.Namespace, failures: list[str]) -> None:
         data = directory / "data"
         if given.logs:
             stack.callback(_keep_logs, data, given.logs)
-        report.say(f"start {NODES} nodes of {RELEASE}")
-        nodes = servers.serve(stack, data, "--memtable-mb", "1", behind=earlier, count=NODES)
-        witness = _start_witness(stack, data / "witness", earlier)
+        security = _set_up_tls(directory) if given.tls else []
+        report.say(f"start {_title(given)} of {RELEASE}")
+        nodes = servers.serve(
+            stack, data, "--memtable-mb", "1", *security, behind=earlier, count=NODES, processes=given.processes
+        )
+        witness = _start_witness(stack, data / "witness", earlier, security)
         for node in (nodes[0], witness):
             releases.set_up(node.port, RELEASE)
             run(node.port, creations(RELEASE, "kept:") + creations(RELEASE, "changed:") + changes(RELEASE, "kept:", 1))
-        upgrade = Upgrade(nodes, witness, given.rate)
+        upgrade = Upgrade(nodes, witness, given.rate, given.processes)
         stack.callback(upgrade.abandon)
         upgrade.run()
     story = upgrade.story
     failures += upgrade.failures
     print(
-        f"{NODES} nodes upgraded from {RELEASE} under {len(story.operations):,} operations, "
+        f"{_title(given)} upgraded from {RELEASE} under {len(story.operations):,} operations, "
         f"{len(story.keys) + len(story.counters) + len(upgrade.reads):,} keys read back: {len(failures)} failures"
     )
     for failure in failures[:10]:
         print(f"FAILED {failure}")
+
+
+def _title(given: argparse.Namespace) -> str:
+    """Returns what is upgraded, such as "5 nodes (--processes 2 --tls)"."""
+    options = ([f"--processes {given.processes}"] if given.processes else []) + (["--tls"] if given.tls else [])
+    return f"{NODES} nodes ({' '.join(options)})" if options else f"{NODES} nodes"
 
 
 def _keep_logs(data: Path, kept: Path) -> None:
@@ -304,6 +340,8 @@ def parse() -> argparse.Namespace:
         prog="python -m checks.upgrades.upgrade", description=(__doc__ or "").partition("\n")[0]
     )
     parser.add_argument("--from", choices=[RELEASE], help="only the last release runs beside this version")
+    parser.add_argument("--processes", type=int, default=0, metavar="N", help="each node is a machine of N processes")
+    parser.add_argument("--tls", action="store_true", help="clients and peers use TLS")
     parser.add_argument("--rate", type=float, default=RATE, help="operations a second (default %(default)s)")
     parser.add_argument("--logs", type=Path, help="keep the nodes' logs in this directory")
     return parser.parse_args()
