@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 from tests.core.nodes import Cluster, Heard
 
+from ringwise.core.cluster.document_changes import join
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import QUORUM
 from ringwise.core.gossip.packets import State
@@ -152,3 +154,12 @@ def test_a_member_is_where_it_says_itself_that_it_is() -> None:
     wait(cluster, 2_000)
     assert a.addresses()[c.id] == ("127.0.0.1", 5_555) and a.liveness.moves > before
     assert mover.topology.members[c.id].peer_port == c.member.peer_port, "nothing was decided"
+
+
+def test_a_new_address_in_the_topology_counts_before_gossip_has_run_again() -> None:
+    """The dialers are updated once, at the change. A later announcement of the same address is no move."""
+    cluster = Cluster(config=LOCAL)
+    a, _, c = cluster.nodes
+    a.liveness.receive(b"", cluster.now_ms)  # Gossip takes the members over, and hears nothing of them.
+    assert a.topology.install(join(a.topology.document, replace(c.member, peer_port=5_555)))
+    assert a.addresses()[c.id] == ("127.0.0.1", 5_555)

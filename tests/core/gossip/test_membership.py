@@ -114,9 +114,11 @@ def test_a_restarted_node_is_alive_at_once_with_its_new_address() -> None:
     moved = address_of(77)
     net.start(A, GENERATION + 60_000, moved)
     assert net.run(1_500, until=net.whole)
-    assert all(member.address(A) == moved for member in net.members.values())
+    assert all(member.announced_address(A) == moved for member in net.members.values())
     net.run(90_000)
-    assert all(member.address(A) == moved for member in net.members.values())  # the old one is not gossiped back
+    assert all(
+        member.announced_address(A) == moved for member in net.members.values()
+    )  # the old one is not gossiped back
 
 
 @pytest.mark.parametrize("dead_before", [False, True])
@@ -129,7 +131,7 @@ def test_a_restart_with_the_clock_set_back(dead_before: bool) -> None:
     moved = address_of(77)
     net.start(A, GENERATION - 3_600_000, moved)
     assert net.run(5_000, until=lambda: net.members[A].incarnation(A) > GENERATION)
-    assert net.run(5_000, until=lambda: all(member.address(A) == moved for member in net.members.values()))
+    assert net.run(5_000, until=lambda: all(member.announced_address(A) == moved for member in net.members.values()))
     net.run(10_000)
     assert net.whole()
 
@@ -222,7 +224,9 @@ def test_two_restarted_nodes_with_each_others_address_are_told_apart(clock: int)
     net.start(B, GENERATION + 5, one)
     assert net.run(10_000, until=net.whole)
     net.run(5_000)
-    assert all(member.address(A) == other and member.address(B) == one for member in net.members.values())
+    assert all(
+        member.announced_address(A) == other and member.announced_address(B) == one for member in net.members.values()
+    )
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -267,7 +271,7 @@ def test_removed_members_are_forgotten_and_their_packets_ignored() -> None:
     member.set_members({node: net.listed[node] for node in (A, B, C)}, net.now_ms)
     net.run(5_000)
     assert member.strangers > 0
-    assert member.address(D) is None
+    assert member.announced_address(D) is None
     assert member.state(D) == State.DEAD
     assert not net.deaths()
 
@@ -279,8 +283,8 @@ def test_a_newer_address_wins_over_the_documents() -> None:
     member.set_members(net.listed, 0)
     member._merge(Update(B, 7, State.ALIVE, moved), 0)
     member.set_members({**net.listed, B: address_of(5), C: address_of(6)}, 1)
-    assert member.address(B) == moved
-    assert member.address(C) == address_of(6)
+    assert member._roster.peers[B].address == moved
+    assert member._roster.peers[C].address == address_of(6)
 
 
 def test_an_address_that_no_packet_could_carry_is_refused() -> None:

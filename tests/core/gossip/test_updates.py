@@ -55,7 +55,7 @@ def packets(draw: st.DrawFn) -> Packet:
 
 
 def view(one: Membership) -> list[object]:
-    return [(one.state(node), one.incarnation(node), one.address(node)) for node in (B, C, D)]
+    return [(one.state(node), one.incarnation(node), one.announced_address(node)) for node in (B, C, D)]
 
 
 @given(st.lists(packets(), max_size=12), st.randoms(use_true_random=False))
@@ -112,7 +112,7 @@ def test_an_old_state_never_beats_a_newer_incarnation() -> None:
     for state in State:
         one._merge(Update(B, 6, state, address_of(50)), 1)
     assert one.state(B) == State.ALIVE
-    assert one.address(B) == LISTED[B]
+    assert one.announced_address(B) == LISTED[B]
 
 
 def test_what_is_said_of_this_node_is_outbid() -> None:
@@ -121,7 +121,7 @@ def test_what_is_said_of_this_node_is_outbid() -> None:
         one._merge(Update(A, GENERATION + 10 * ahead, state, address_of(50)), 1)
         assert one.incarnation(A) == GENERATION + 10 * ahead + 1
         assert one.state(A) == State.ALIVE
-        assert one.address(A) == LISTED[A]
+        assert one.announced_address(A) == LISTED[A]
 
 
 def test_news_is_told_least_told_first_and_not_for_ever() -> None:

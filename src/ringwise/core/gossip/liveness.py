@@ -80,20 +80,21 @@ class Liveness:
 
     @property
     def moves(self) -> int:
-        """Returns how often the addresses of members have changed. A caller of `addresses` has to call it again when this
-        count rises.
+        """Returns how often gossip has changed the address of a member. A caller of `addresses` has to call it again when this
+        count rises, and when the topology changes.
         """
         return self._membership.moves
 
     def addresses(self) -> dict[NodeId, tuple[str, int]]:
         """Returns the host and peer port of each other member.
 
-        The address that a member has announced by gossip is preferred to its address in the topology document.
+        The address that a member has announced by gossip is preferred to its address in the topology document. The latter is
+        read from the topology itself, because the protocol's copy of it changes only with the next packet or timer.
         """
         addresses: dict[NodeId, tuple[str, int]] = {}
         for member in self._topology.members.values():
             if member.id != self._me:
-                address = self._membership.address(member.id) or member
+                address = self._membership.announced_address(member.id) or member
                 addresses[member.id] = address.host, address.peer_port
         return addresses
 

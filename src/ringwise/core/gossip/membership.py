@@ -217,12 +217,12 @@ class Membership:
         peer = self._roster.peers.get(node)
         return State.DEAD if peer is None else peer.state
 
-    def address(self, node: NodeId) -> Address | None:
-        """Returns the address of a member as this node knows it, or None if the node is no member."""
+    def announced_address(self, node: NodeId) -> Address | None:
+        """Returns the address that a member has announced for itself, or None if this node has heard of none."""
         if node == self.me:
             return self._address
         peer = self._roster.peers.get(node)
-        return None if peer is None else peer.address
+        return None if peer is None else peer.announced_address
 
     def incarnation(self, node: NodeId) -> int:
         """Returns the newest known incarnation number of a node, or 0 if nothing was heard of it."""
