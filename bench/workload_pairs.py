@@ -1,6 +1,6 @@
 """The processor time of three real nodes for the five workloads of capacity.py, beside that of another version.
 
-    python -m bench.workload_pairs OTHER/src [--uses sessions,queue] [--connections 50,1] [--pairs 8] [--seconds 2]
+    python -m bench.workload_pairs OTHER/src [--uses sessions,queue] [--connections 50,1] [--pairs 20] [--seconds 1]
 
 It takes about a quarter of an hour, and needs a quiet machine. Both versions run on Debian's Python, and take turns. The nodes
 have small memory, so they flush and compact. A run lasts until that work is done, too.
@@ -77,7 +77,7 @@ if __name__ == "__main__":
     parser.add_argument("other", type=Path, help="the folder src of the other version")
     parser.add_some_of("--uses", USES)
     parser.add_argument("--connections", type=numbers, default=[50, 1], help="numbers with commas between them")
-    parser.add_argument("--pairs", type=int, default=8)
-    parser.add_argument("--seconds", type=float, default=2.0, help="of one run")
+    parser.add_argument("--pairs", type=int, default=20)
+    parser.add_argument("--seconds", type=float, default=1.0, help="of one run")
     parser.add_argument("--items", type=int, default=0, help="keys, players or jobs (default: those of the use)")
     parser.run(compare)

@@ -103,7 +103,7 @@ TEXTS = {
     ),
     "ringwise_admission_places": (
         "How many connections and HTTP requests may run commands at the same time. Further ones wait. At most half "
-        "of this number may run the same kind of command."
+        "of this number may run commands of the same name, such as EXEC."
     ),
     "ringwise_admission_waiting": (
         "Connections and HTTP requests that wait for their turn, because the node is overloaded."
