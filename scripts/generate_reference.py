@@ -43,7 +43,7 @@ An error is one line on stderr, which says what to do.
 | 3 | `get` found no such key, `status` found a fault, `check` found damage, or `import` skipped keys or printed a warning |
 | 4 | `get` found conflicting values (siblings), or `import` found keys that differ from their source |
 | 70 | `serve` has hit a bug in Ringwise, and has ended at once. Its log says where. Start it again |
-| 78 | `serve` has ended because this node was replaced or removed, or was started on a copy of a member's data directory. Do not restart it unchanged |
+| 78 | `serve` has ended because the node was replaced or removed, or runs on a copied directory. Do not restart it unchanged |
 | 130 | you pressed Ctrl-C, or did not answer a request for confirmation with yes |
 """
 
