@@ -9,6 +9,7 @@ A flush falls into one run or the next, so single pairs differ widely. The ratio
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from math import ceil
@@ -38,16 +39,25 @@ def start(trial: Trial, title: str, source: Path, use: Use) -> System:
     return system
 
 
+def refill_page_cache(directory: Path) -> None:
+    """Reads all SSTables below the directory, because a machine may drop the cached files of a cluster while that is idle."""
+    for file in directory.rglob("*.sst"):
+        with suppress(FileNotFoundError):  # A compaction has replaced it.
+            file.read_bytes()
+
+
 def send(system: System, use: Use, connections: int, count: int) -> Result:
     return Result.of(closed_loop(system, requests_of(use, count), connections))
 
 
-def cells(systems: Sequence[System], use: Use, connections: int, pairs: int, seconds: float) -> list[str]:
+def cells(trial: Trial, systems: Sequence[System], use: Use, connections: int, pairs: int, seconds: float) -> list[str]:
     """Sends both systems the same number of requests in turns, and returns their figures for a row of the table."""
+    refill_page_cache(trial.directory)
     warm_ups = [send(system, use, connections, FEW_REQUESTS) for system in systems]
     count = ceil(seconds * min(each.rate for each in warm_ups))
     runs_us: dict[str, list[float]] = {system.title: [] for system in systems}
     for _, system in alternating(pairs, systems):
+        refill_page_cache(trial.directory / system.title)
         result = run(system, partial(send, system, use, connections), count, until_quiet=True)
         runs_us[system.title].append(result.cpu_us)
     ours, theirs = runs_us.values()
@@ -67,7 +77,7 @@ def compare(
         with trial.part(name) as part:
             systems = [start(part, title, source, use) for title, source in sources.items()]
             for count in connections:
-                rows.append([name, str(count), *cells(systems, use, count, pairs, seconds)])
+                rows.append([name, str(count), *cells(part, systems, use, count, pairs, seconds)])
                 report.say(", ".join(rows[-1]))
     trial.table("Microseconds of all nodes for a request", HEADINGS, rows)
 
