@@ -1,4 +1,4 @@
-"""The file of `ringwise export`: JSON Lines, a line for each library, bucket and key (docs/operate/moving-in.md#the-file).
+"""The file of `ringwise export`: JSON Lines, a line for each library, bucket and key (docs/internals/import.md).
 
 A collection that is too large for releases without pages has several lines, its *parts*. These releases refuse such a line, as
 they do one with the expiries of fields, and read all others. So the number of the format has stayed.
