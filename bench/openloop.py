@@ -225,6 +225,7 @@ def best_rate(
     while True:
         load = Load(requests(rate), rate, seconds, persists=True)
         good = good_answers(load, system.ports, lanes_per_node)
+        system.settle()  # The nodes still run what the closed connections have sent (R22), which would slow the next load.
         served = (good[-1] - good[seconds // 3 - 1]) / (seconds - seconds // 3)
         report.say(f"{rate:,.0f}/s offered, {served:,.0f}/s served")
         if not (served or best):
