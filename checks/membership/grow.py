@@ -9,7 +9,8 @@ at `quorum`: 80% GET, the rest SET of 100 bytes, DEL and INCR. The rate is 30% o
     each step:  load ─ before ─▶ the members change ─ during ─▶ the change is over ─ after ─▶ load ends, all keys are read back
                                  └ a member is killed with `kill -9` in the middle, and started again
 
-Errors through a node count, except while it is down or ends. Exits with 1 if something acknowledged is lost, or an error counts.
+Errors through a node count, except while it is down or ends. A write that was forwarded to a member at the moment of its kill
+gets UNKNOWN (R1), and has a column of its own. Exits with 1 if something acknowledged is lost, or an error counts.
 
 All processes share this machine. So a larger cluster answers more slowly, also when nothing moves. The latency is compared with
 that before and after, whichever is worse. A process that starts takes a whole processor for most of a second. What clients notice
@@ -57,6 +58,7 @@ STEP_S_MAX = 3600.0  # on two processors, 30 nodes need half an hour to regroup
 NODES_MIN, NODES_MAX = 8, 60  # of --nodes: fewer have nothing to gain by regrouping
 LARGE_CAPACITY = 500.0  # with --nodes, the nodes themselves need most of the machine
 DOWN_S = 2.0  # between a kill and the start
+NOTICE_S = 1.0  # between the end of a killed process and the last write that a node forwards to it, at most
 ENDING_S = 0.5  # between the last answer of a node that leaves and the first error, at most: it answers several clients
 POLL_S = 0.5  # for each answer, all members count their keys
 READABLE_S = 30.0
@@ -103,6 +105,7 @@ class Result:
     ideal: int = 0
     failed_reads: int = 0
     failed_writes: int = 0
+    unknown_at_kill: int = 0  # writes that were under way when a member was killed
     unknown_increments: int = 0
     errors: dict[str, int] = field(default_factory=dict)  # those that count, by kind, code and port
     error_texts: list[str] = field(default_factory=list)
@@ -122,6 +125,7 @@ class Cluster(DevCluster):
     def __init__(self, directory: Path, nodes_max: int) -> None:
         super().__init__(directory, nodes_max=nodes_max)
         self.down: dict[int, list[tuple[float, float]]] = {}  # by port
+        self.kills: list[tuple[float, float]] = []  # from the signal until the other nodes have noticed
         self.left: set[int] = set()  # ports of nodes that have ended
         self.starts: list[tuple[float, float]] = []  # of processes: from the command to the first answer
 
@@ -144,6 +148,7 @@ class Cluster(DevCluster):
     def kill_and_start(self, node: int, *, loses_disk: bool = False) -> None:
         killed_s = time.monotonic()
         self.kill(node)
+        self.kills.append((killed_s, time.monotonic() + NOTICE_S))
         time.sleep(DOWN_S)
         if loses_disk:
             self.replace_disk(node)
@@ -164,6 +169,11 @@ class Cluster(DevCluster):
 
     def is_down(self, operation: Operation) -> bool:
         return any(operation.overlaps(*period) for period in self.down.get(operation.port, ()))
+
+    def is_unknown_at_kill(self, operation: Operation) -> bool:
+        """Returns whether the operation is a write that was under way when a member was killed, and got UNKNOWN."""
+        is_unknown_write = operation.kind != "read" and operation.error == "UNKNOWN"
+        return is_unknown_write and any(operation.overlaps(*period) for period in self.kills)
 
 
 class Changes:
@@ -247,6 +257,8 @@ class Changes:
         for each in failed:
             if self._cluster.is_down(each):
                 excused[each.error] += 1
+            elif self._cluster.is_unknown_at_kill(each):
+                result.unknown_at_kill += 1
             elif each.kind == "rmw" and each.error == "UNKNOWN":
                 result.unknown_increments += 1
             else:
@@ -376,6 +388,7 @@ HEADINGS = (
     "÷ ideal",
     "failed reads",
     "failed writes",
+    "UNKNOWN at a kill",
     "p50 ms: before, during, after",
     "ratio",
     "p99 ms: before, during, after",
@@ -403,6 +416,7 @@ def rows(results: Sequence[Result]) -> list[list[str]]:
                 f"{result.moved / max(1, result.ideal):.2f}",
                 f"{result.failed_reads:,}",
                 f"{result.failed_writes:,}",
+                f"{result.unknown_at_kill:,}",
                 *latencies,
                 f"{len(result.lost):,}",
             ]
@@ -418,13 +432,17 @@ STEADY_HEADINGS = (
     "client with one address, through all steps",
     "writes and reads",
     "errors",
+    "UNKNOWN at a kill",
     "longest wait, s",
     "lost",
 )
 
 
-def start_steady(trial: Trial, kind: type[redis.Redis | redis.RedisCluster], port: int) -> Callable[[], dict[str, Any]]:
+def start_steady(
+    trial: Trial, kind: type[redis.Redis | redis.RedisCluster], cluster: Cluster
+) -> Callable[[], dict[str, Any]]:
     """Starts a client with its default retries. Returns what ends it, reads all its keys again, and gives its figures."""
+    port = cluster.ports[1]
     client = trial.enter_context(kind("127.0.0.1", port, socket_timeout=STEADY_TIMEOUT_S, decode_responses=True))
     writer = Writer(kind.__name__, STEADY_PAUSE_S, lambda: client)
     trial.callback(writer.stop)
@@ -433,9 +451,18 @@ def start_steady(trial: Trial, kind: type[redis.Redis | redis.RedisCluster], por
         writer.stop()
         ledger = writer.ledger
         ledger.wrong += ledger.lost(client).values()
-        trial.expect_none(ledger.errors + ledger.wrong, f"errors and wrong reads of {writer.name}")
-        figures = {"operations": len(ledger.keys), "errors": ledger.errors, "longest_s": writer.longest_s}
-        return {"client": writer.name, **figures, "wrong": ledger.wrong}
+        failed = ledger.failed()
+        errors = [each.error for each in failed if not cluster.is_unknown_at_kill(each)]
+        trial.expect(not errors, f"{writer.name} got the errors {dict(Counter(errors))}: {'; '.join(ledger.errors)}")
+        trial.expect_none(ledger.wrong, f"wrong reads of {writer.name}")
+        return {
+            "client": writer.name,
+            "operations": len(ledger.keys),
+            "errors": errors,
+            "unknown_at_kill": len(failed) - len(errors),
+            "longest_s": writer.longest_s,
+            "wrong": ledger.wrong,
+        }
 
     return finish
 
@@ -451,7 +478,7 @@ def change_members(
     else:
         changes.measure_capacity()
     report.say(f"{keys:,} keys, {changes.capacity * SHARE:,.0f} operations a second")
-    steady = [start_steady(trial, kind, cluster.ports[1]) for kind in (redis.Redis, redis.RedisCluster)]
+    steady = [start_steady(trial, kind, cluster) for kind in (redis.Redis, redis.RedisCluster)]
     for step in steps:
         if step.change == "regroup":
             sets.append(grow_sets.measure_sets("grown", list(cluster.ports.values())))
@@ -474,7 +501,14 @@ def check(trial: Trial, short: bool, nodes: int, keys: int | None, capacity: flo
         figures = trial.figures = change_members(part, steps, keys, capacity, 4.0 if short or nodes else 15.0)
     trial.table("A cluster that changes its members while it serves", HEADINGS, rows(figures["steps"]), 2)
     steady_rows = [
-        [each["client"], each["operations"], len(each["errors"]), f"{each['longest_s']:.1f}", len(each["wrong"])]
+        [
+            each["client"],
+            each["operations"],
+            len(each["errors"]),
+            each["unknown_at_kill"],
+            f"{each['longest_s']:.1f}",
+            len(each["wrong"]),
+        ]
         for each in figures["clients"]
     ]
     trial.table("Clients that are started once", STEADY_HEADINGS, steady_rows)

@@ -7,7 +7,8 @@ import threading
 from pathlib import Path
 
 import pytest
-from harness.ledger import Increments
+from checks.membership import grow
+from harness.ledger import Increments, Operation
 from tests.cluster.conftest import Cluster, run_program, until
 
 KEYS = [f"k:{number}" for number in range(3000)]
@@ -67,12 +68,30 @@ def test_clients_notice_nothing_while_a_killed_node_joins_and_another_leaves(tmp
     grown, shrunk = told["steps"]
     assert grown["killed"] == ["the newcomer"]
     assert grown["moved"] == shrunk["moved"] == 12288
+    assert shrunk["unknown_at_kill"] == 0
     for step in (grown, shrunk):
         assert step["failed_reads"] == step["failed_writes"] == 0
         assert step["lost"] == step["wrong_reads"] == []
         assert step["checked"] > 10_000 and step["during"]["operations"] > 100
     for client in told["clients"]:
         assert client["operations"] > 100 and not client["errors"] and not client["wrong"]
+        assert client["unknown_at_kill"] <= 1, "it has one write under way, and one node is killed"
+
+
+@pytest.mark.parametrize(
+    ("began_s", "kind", "error", "expected"),
+    [
+        (9.9, "write", "UNKNOWN", True),
+        (9.0, "write", "UNKNOWN", False),
+        (11.5, "write", "UNKNOWN", False),
+        (9.9, "write", "NOQUORUM", False),
+        (9.9, "read", "UNKNOWN", False),
+    ],
+)
+def test_a_kill_explains_only_the_unknown_outcome_of_a_write_under_way(tmp_path, began_s, kind, error, expected):
+    cluster = grow.Cluster(tmp_path, nodes_max=4)
+    cluster.kills.append((10.0, 11.0))
+    assert cluster.is_unknown_at_kill(Operation(began_s, 0.2, kind, error, 0)) is expected
 
 
 def test_a_counter_has_every_acknowledged_increment_and_perhaps_those_in_doubt() -> None:
