@@ -37,7 +37,7 @@ def add_compose(root: Path) -> None:
 
 
 def add_base_image(root: Path) -> None:
-    """Writes /root/base-image.tar, for `docker import`."""
+    """Writes the base image into the guest's file system, as an archive for `docker import`."""
     system = qemu.debian("base-image", AMD64, "python3-venv,python-is-python3")
     additions = root.with_name("additions")
     (additions / "etc").mkdir(parents=True)

@@ -107,7 +107,7 @@ def require_tools(architecture: Architecture, target: str) -> None:
 
 @contextmanager
 def guest(name: str, architecture: Architecture, packages: str = "") -> Iterator[Path]:
-    """Yields the root directory of a new guest, with Ringwise in /opt/ringwise and this checkout in /root/ringwise."""
+    """Yields the root directory of a new guest, which has Ringwise installed and a copy of this checkout."""
     kernel = f"linux-image-cloud-{architecture.name}"  # It mounts ext4 on NVMe without an initrd.
     system = debian(name, architecture, f"systemd,dbus,python3,{kernel},{packages}".rstrip(","))
     with tempfile.TemporaryDirectory(dir=BUILD) as scratch:

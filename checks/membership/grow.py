@@ -58,7 +58,7 @@ STEP_S_MAX = 3600.0  # on two processors, 30 nodes need half an hour to regroup
 NODES_MIN, NODES_MAX = 8, 60  # of --nodes: fewer have nothing to gain by regrouping
 LARGE_CAPACITY = 500.0  # with --nodes, the nodes themselves need most of the machine
 DOWN_S = 2.0  # between a kill and the start
-NOTICE_S = 1.0  # between the end of a killed process and the last write that a node forwards to it, at most
+NOTICE_S = 1.0  # The other nodes stop forwarding writes to a killed node within this time.
 ENDING_S = 0.5  # between the last answer of a node that leaves and the first error, at most: it answers several clients
 POLL_S = 0.5  # for each answer, all members count their keys
 READABLE_S = 30.0
@@ -125,7 +125,7 @@ class Cluster(DevCluster):
     def __init__(self, directory: Path, nodes_max: int) -> None:
         super().__init__(directory, nodes_max=nodes_max)
         self.down: dict[int, list[tuple[float, float]]] = {}  # by port
-        self.kills: list[tuple[float, float]] = []  # from the signal until the other nodes have noticed
+        self.kills: list[tuple[float, float]] = []  # Each lasts from the signal until the other nodes have noticed.
         self.left: set[int] = set()  # ports of nodes that have ended
         self.starts: list[tuple[float, float]] = []  # of processes: from the command to the first answer
 

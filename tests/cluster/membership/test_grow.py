@@ -62,7 +62,7 @@ def test_a_node_is_added_and_another_removed_without_a_lost_key(cluster: Cluster
 
 
 @pytest.mark.usefixtures("usual_pauses")
-def test_clients_notice_nothing_while_a_killed_node_joins_and_another_leaves(tmp_path: Path) -> None:
+def test_clients_lose_nothing_while_a_killed_node_joins_and_another_leaves(tmp_path: Path) -> None:
     """`make grow` in small. It judges errors and lost writes, but no times."""
     told, _ = run_program("checks.membership.grow", tmp_path / "figures.json", "--short", "--capacity", "500")
     grown, shrunk = told["steps"]
