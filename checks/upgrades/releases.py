@@ -21,8 +21,9 @@ VERSIONS = {
     "e221639d": "0.6.0",
     "44bfb11e": "0.7.0",
     "c63fd7a3": "0.8.0",
+    "f20acbe3": "0.9.0",
 }  # as `ringwise status` shows them
-FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH = RELEASES = tuple(VERSIONS)
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH = RELEASES = tuple(VERSIONS)
 FAR = 4102444800  # the year 2100
 TIMEOUT_S = 30.0
 

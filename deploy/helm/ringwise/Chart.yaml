@@ -1,5 +1,5 @@
 apiVersion: v2
 name: ringwise
 description: A leaderless, replicated key-value store behind the Redis protocol
-version: 0.9.0
-appVersion: "0.9.0"
+version: 0.10.0
+appVersion: "0.10.0"

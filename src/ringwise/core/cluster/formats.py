@@ -30,9 +30,9 @@ class Format(IntEnum):
     SLOT_DROPS = 17  # 0.9.0: owners tell their handover roots, and a store hides the slots that it drops (T4)
 
 
-FORMAT = 17  # the newest that this version can read, and that of the features of 0.9.0
-FORMAT_BEFORE = 16  # that of the oldest release that runs beside this version. Stored documents may be older
-RELEASE_BEFORE = "0.8.0"
+FORMAT = 18  # the newest that this version can read, and that of the features of 0.10.0
+FORMAT_BEFORE = 17  # that of the oldest release that runs beside this version. Stored documents may be older
+RELEASE_BEFORE = "0.9.0"
 # A snapshot and a kept flush have no later format than this, so that the commands of 0.8.0 still read them (`undo`, `backups`,
 # `backup --keep`). Raise it with a feature that adds a form of record, or a field of the document that a restore needs.
 SNAPSHOT_FORMAT = 16
