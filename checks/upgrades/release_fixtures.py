@@ -27,6 +27,11 @@ From 0.8.0 on, the directories have disk marks (T9), and keep a flush of bucket 
 before, and `flushed_s` the time of the flush by the nodes' clocks. The folder `incremental` has the objects of two incremental
 backups in S3, which share files. The second one has the data of `saved`.
 
+From 0.9.0 on, bucket 13 has collections and a counter into which `undo --merge` has brought their flushed values (S13). Two more
+clusters have crashed. The one node in `restoring` has the note of one task of a restore of `backups` (S8). In `resized`, n4 has
+joined and got its rows in bulk, and n1 has hidden the slots that it has left, but not purged them (T4). `resized` has its
+answers.
+
 No file is changed. Only RocksDB's diary (`LOG`), which names paths of the machine, and the empty reserve stay out. The clocks of
 the nodes are set back, so that the stamps are in the past on any machine that runs the tests.
 """
@@ -57,6 +62,7 @@ from checks.upgrades.releases import (
     EIGHTH,
     FIFTH,
     FOURTH,
+    NINTH,
     ROOT,
     SECOND,
     SEVENTH,
@@ -100,6 +106,7 @@ REMAINDERS = {
 }
 HIDING = next(iter(REMAINDERS))
 UNDONE_BUCKET, INCREMENTAL = "14", "incremental"
+MERGED_BUCKET, RESTORING, RESIZED = "13", "restoring", "resized"
 
 # Python runs this when a node of the release starts. No signal from outside could hit the moment.
 _CRASH_POINT = """
@@ -192,18 +199,39 @@ def along(self, frame, go_on=Decision._along):  # The voter would store the chan
 
 Proposer._accept, Attempt.commit, Part.commit, Decision._along = accept, decide, store, along
 """
+_NINTH_POINTS = """
+import sys
+from ringwise.core.transfer.task_notes import TaskNotes
+from ringwise.storage.memtable.slot_drops import SlotDrops
+
+def crash(*_):
+    os.kill(os.getpid(), signal.SIGKILL)
+
+def step(self, go_on=SlotDrops.step):  # With a purge, this runs once the flush of the drop has ended.
+    return crash() if self._purge is not None else go_on(self)
+
+if any(word.endswith("/restoring/n1") for word in sys.orig_argv):
+    TaskNotes._end_save = crash
+if any(word.endswith("/resized/n1") for word in sys.orig_argv):
+    SlotDrops.step = step
+"""
 _POINTS = {
     FOURTH: _CRASH_POINT,
     FIFTH: _CRASH_POINT + _HALTING_POINTS,
     SIXTH: _SIXTH_POINTS,
     SEVENTH: _SEVENTH_POINTS,
     EIGHTH: _SEVENTH_POINTS,
+    NINTH: _SEVENTH_POINTS.replace("part import Part", "participant import Participant as Part").replace(
+        "copies.drafts", "copies.working_copies"
+    )
+    + _NINTH_POINTS,
 }
 
 
 def nodes_in(stack: ExitStack, directory: Path, first_port: int, *options: str) -> list[Node]:
     """Not started yet. They do not repair by themselves, so only hints bring the writes that one has missed."""
     nodes = []
+    directory.mkdir(exist_ok=True)
     for number in range(NODES):
         name, port = f"n{number + 1}", first_port + number
         given = [f"--name={name}", f"--data-dir={directory / name}", f"--expect={NODES}", "--repair-interval-s=0"]
@@ -371,6 +399,40 @@ def _keep_a_flush(nodes: list[Node]) -> dict[str, Any]:
     return {"undone": undone, "flushed_s": flushed_s}
 
 
+def _merge_a_flush(ringwise: list[str]) -> list[str]:
+    """Returns the commands that show the merged keys."""
+    counter = f"{MERGED_BUCKET} INCRBY counter 21"
+    run(PORT, [*releases.large_creations(MERGED_BUCKET, LARGE, 200), counter], "all")
+    run(PORT, [f"{MERGED_BUCKET} FLUSHDB", counter])
+    newer = "SADD @S new", "HSET @H m60 new", "ZADD @Z -1 new", "RPUSH @L new"
+    run(PORT, [f"{MERGED_BUCKET} {line.replace('@', LARGE)}" for line in newer])
+    subprocess.run([*ringwise, "undo", "--merge", "--yes", f"--bucket={MERGED_BUCKET}", f"--port={PORT}"], check=True)
+    return [*releases.large_reads(MERGED_BUCKET, LARGE), f"{MERGED_BUCKET} GET counter"]
+
+
+def _crash_amid_a_restore(stack: ExitStack, directory: Path, ringwise: list[str], behind: tuple[str, ...]) -> None:
+    node = nodes_in(stack, directory / RESTORING, PORT, "--expect=1")[0]
+    start([node], behind=behind)
+    subprocess.run([*ringwise, "restore", "backups", f"--port={PORT}"], cwd=directory, check=False)
+    until(lambda: node.ended() == -signal.SIGKILL, "the restored node reaches its crash point")
+
+
+def _crash_amid_a_drop(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ...]) -> dict[str, Any]:
+    """Returns the last answers."""
+    nodes = nodes_in(stack, directory / RESIZED, PORT, "--expect=3")
+    start(nodes[:3], behind=behind)
+    until(nodes[0].takes_writes, "the cluster forms")
+    run(PORT, ["0 RW.BUCKET CREATE pages ENGINE btree"])
+    keys = [f"{bucket} @ key{number}" for bucket in DISK_BUCKETS for number in range(100)]
+    run(PORT, [f"{key.replace('@', 'SET')} {key[-2:]}" for key in keys], "all")
+    run(PORT, _large(release, releases.large_creations, LARGE_MEMBERS), "all")
+    answers = run(PORT, [key.replace("@", "GET") for key in keys] + _large(release, releases.large_reads))
+    start(nodes, 3, behind)
+    until(lambda: nodes[0].ended() == -signal.SIGKILL, "n1 reaches its crash point")
+    _kill(nodes[1:])
+    return answers
+
+
 def _crash_amid_the_step(holder: Node) -> None:
     try:
         run(holder.port, _step(PENDING))
@@ -397,6 +459,7 @@ def _write_with_processes(stack: ExitStack, release: str, directory: Path, behin
 
 def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ...]) -> None:
     answers: dict[str, Any] = {}
+    ringwise = [*behind, "LD_PRELOAD=", sys.executable, "-m", "ringwise.cli"]  # libfaketime breaks `time.sleep`
     listings = [f"{bucket} KEYS *" for bucket in releases.buckets(release)] if since(THIRD, release) else []
     nodes = nodes_in(stack, directory, PORT, "--memtable-mb=1")
     start(nodes, behind=behind)
@@ -410,9 +473,10 @@ def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ..
         listings += [f"0 LRANGE {key} 0 -1" for key in QUEUES]
         _flush(nodes)  # so the backup has pages
         run(PORT, ["15 FLUSHDB"])
+    if since(NINTH, release):
+        listings += _merge_a_flush(ringwise)
     if since(SECOND, release):
         answers["saved"] = run(PORT, reads(release, FLUSHED) + listings)
-        ringwise = [*behind, "LD_PRELOAD=", sys.executable, "-m", "ringwise.cli"]  # libfaketime breaks `time.sleep`
         for command in (("backup", "backups"), ("export", "export.jsonl")):
             subprocess.run([*ringwise, *command, f"--port={PORT}"], cwd=directory, check=True)
         if since(THIRD, release):
@@ -470,6 +534,9 @@ def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ..
     nodes[0].stop()
     if since(SIXTH, release):
         answers["processes"] = _write_with_processes(stack, release, directory, behind)
+    if since(NINTH, release):
+        _crash_amid_a_restore(stack, directory, ringwise, behind)
+        answers[RESIZED] = _crash_amid_a_drop(stack, release, directory, behind)
     (directory / "answers.json").write_text(json.dumps(answers))
 
 
