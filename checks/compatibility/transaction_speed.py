@@ -33,8 +33,7 @@ Measured = tuple[float, float, float]  # a second; for each, milliseconds of the
 
 
 def messages_of(system: System) -> int:
-    """Releases up to 0.5.0 count none."""
-    return sum(call(port, "INFO", "ringwise").get("peer_messages_received", 0) for port in system.ports)
+    return sum(call(port, "INFO", "ringwise")["peer_messages_received"] for port in system.ports)
 
 
 def measured(system: System, work: Callable[[], int]) -> Measured:

@@ -7,7 +7,7 @@
   killed again, and the first flush is undone.
 * drop: the same for a bucket of the engine btree that is dropped, beside a larger one. So its rows are copied, and not linked.
 * many: a test suite's flushes, on nodes that keep them and on nodes that do not. A mistake in another bucket must outlast them.
-* speed: the time and the memory of an undo, beside release 0.8.0, and with --merge. `--runs` chooses among these.
+* speed: the time and the memory of an undo, beside the last release, and with --merge. `--runs` chooses among these.
 """
 
 from __future__ import annotations
@@ -305,7 +305,7 @@ def measure(trial: Trial, behind: Sequence[str], keys: int, players: int, *optio
 def check_speed(trial: Trial, keys: int, players: int, runs: list[str]) -> None:
     rows = []
     for name in runs:
-        behind = releases.check_out(releases.EIGHTH, trial.directory / "release") if name == "0.8.0" else ()
+        behind = releases.check_out(releases.RELEASES[-1], trial.directory / "release") if name == "release" else ()
         with trial.part(name) as part:
             figures = measure(part, behind, keys, players, *["--merge"] * (name == "merge"))
         each_us = 1e6 * (figures[1] + figures[2]) / (keys + players)
@@ -337,7 +337,7 @@ def check(
 if __name__ == "__main__":
     parser = Parser(__doc__)
     parser.add_some_of("--only", ["flush", "drop", "many", "speed"])
-    parser.add_some_of("--runs", ["0.8.0", "now", "merge"])
+    parser.add_some_of("--runs", ["release", "now", "merge"])
     parser.add_argument("--players", type=int, default=0, help="of the board whose speed is measured")
     parser.add_argument("--keys", type=int, default=20_000)
     parser.add_argument("--members", type=int, default=20_000, help="of each large collection")

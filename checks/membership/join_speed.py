@@ -1,4 +1,4 @@
-"""Measures what a join or a refill costs, and the deletion of the moved copies afterwards, beside release 0.8.0 (T4).
+"""Measures what a join or a refill costs, and the deletion of the moved copies afterwards, beside the last release (T4).
 
     python -m checks.membership.join_speed [--megabytes 40] [--data small,large,hashes,expiring]
         [--engines lsm,btree] [--writes 0] [--refill]
@@ -242,7 +242,7 @@ def check(
     buckets: int,
     memtable_mb: int,
 ) -> None:
-    release = releases.check_out(releases.EIGHTH, trial.directory / "release")
+    release = releases.check_out(releases.RELEASES[-1], trial.directory / "release")
     options = f"--memtable-mb={memtable_mb}", f"--cache-mb={2 * memtable_mb}"
     rows = []
     for kind, engine in product(data, engines):
@@ -252,7 +252,7 @@ def check(
             directory = part.directory / "nodes"
             nodes, keys = load(directory, release, each, options)
             loaded = directory.rename(part.directory / "loaded")
-            for title, behind in ("0.8.0", release), ("now", ()):
+            for title, behind in ("release", release), ("now", ()):
                 shutil.rmtree(directory, ignore_errors=True)
                 shutil.copytree(loaded, directory)
                 joining = "--join", nodes[0].seed, "--membership=local", *options
