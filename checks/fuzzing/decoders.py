@@ -66,7 +66,7 @@ from ringwise.core.data.merging.outline import encode_outline, whole_size_of
 from ringwise.core.data.merging.validation import check_record
 from ringwise.core.data.rdb.primitives import RdbError
 from ringwise.core.data.record import Delta, Record, Sibling
-from ringwise.core.data.row_batch import BatchMaker
+from ringwise.core.data.row_batch import BatchMaker, RowBatch
 from ringwise.core.data.strings import large_string, pages, patches
 from ringwise.core.data.types import stream_rows
 from ringwise.core.data.types.counter import number_of
@@ -86,8 +86,7 @@ from ringwise.core.peers.chunks import decode_chunk, encode_chunk
 from ringwise.core.peers.kept_replies import TICKET, Ticket, ticket_in
 from ringwise.core.repair.hash_responder import unpack_slots
 from ringwise.core.transactions.orders import LINE_2, LOCK, Order, Terms, decode_order
-from ringwise.core.transfer import older_restores, restore
-from ringwise.core.transfer.older_restores import chunks_of
+from ringwise.core.transfer import restore
 from ringwise.core.transfer.task_notes import TaskNote, decode_notes
 from ringwise.core.undo import order as undo_order
 from ringwise.runtime import last_backups
@@ -119,7 +118,7 @@ from ringwise.storage.store import Store
 from ringwise.storage.summaries import rows as summary_rows
 from ringwise.storage.summaries.expiry_index import PARKED, KeyExpiryIndex
 from ringwise.storage.summaries.summaries import Summaries
-from ringwise.wire.frame import MALFORMED, FrameDamaged, FrameReader, frame
+from ringwise.wire.frame import FrameDamaged, FrameReader, frame
 from ringwise.wire.resp import PureParser, RequestParser
 
 
@@ -542,14 +541,6 @@ def times_of_last_backups() -> Decoder:
     return Decoder([b'{"good_ms":1,"complete_ms":2}'], decode, cost=4)
 
 
-@covers("core/transfer/older_restores.py")
-def restored_part() -> Decoder:
-    def decode(data: bytes) -> object:
-        return older_restores.checked(bytearray(data))
-
-    return Decoder(list(chunks_of(RKEY, _collection())), decode, (RecordDamaged, *MALFORMED))
-
-
 @covers("core/transfer/restore.py")
 def restored_batch() -> Decoder:
     def decode(data: bytes) -> object:
@@ -571,7 +562,7 @@ def task_notes() -> Decoder:
 @covers("core/data/merging/validation.py")
 def restored_record() -> Decoder:
     def decode(data: bytes) -> object:
-        return older_restores.checked(bytearray(msgspec.msgpack.encode([(RKEY, data)])))
+        return restore.check_batch(RowBatch([storage_key(slot_of_row(RKEY), RKEY)], [data]))
 
     return Decoder([*RECORDS, DELTA], decode, (RecordDamaged,), True, _repair_record)
 

@@ -17,7 +17,6 @@ from ringwise.admin.transfer.importer import Importer
 from ringwise.admin.transfer.journal import Journal
 from ringwise.admin.transfer.json_lines import FileSource, key_lines
 from ringwise.client.errors import QuotaReached
-from ringwise.core.errors import OverLimit
 from ringwise.storage.backups.backup import snapshot_name
 
 LATER_MS = 4102444800000
@@ -239,19 +238,6 @@ def test_a_restored_counter_knows_its_sequence_numbers(monkeypatch, tmp_path, ru
     shop.ask(f"SELECT shop; {loss}")
     assert counts_of(shop.ringwise(*restore, "--json"))["written"] == 1
     assert [increment(1), increment(2), increment(3)] == [10, 10, 15]
-
-
-def test_a_cluster_with_members_of_0_5_0_takes_all_values(monkeypatch):
-    def refuse_as_0_6_0(view, *_):
-        raise OverLimit(f"{view.name.upper()} needs all members to be newer than 0.5.0; finish the upgrade")
-
-    shop = Shop(monkeypatch, "TTL 9000")
-    monkeypatch.setattr("ringwise.server.commands.keys.load._expected", refuse_as_0_6_0)
-    run, new = shop.transfer("import", VALUES)
-    shop.reset(FEW, exist=True)
-    result = run("--replace")
-    assert counts_of(result)["written"] == len(VALUES) and shop.contents(VALUES) == new
-    assert "until all members are upgraded" in result.stderr
 
 
 def test_a_wrong_load_changes_nothing(monkeypatch):

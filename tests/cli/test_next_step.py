@@ -66,20 +66,6 @@ def test_a_second_loss_during_a_refill_gets_one_command_that_works(monkeypatch, 
     assert told.exit_code == 0 and "ringwise replace" not in told.output
 
 
-def test_nodes_of_the_last_release_get_the_same_step_and_lose_their_fixed_advice(monkeypatch):
-    site = lose_two(monkeypatch, "30m")
-    monkeypatch.setattr("ringwise.server.commands.admin.members._outage", lambda *_: {})
-    monkeypatch.setattr("ringwise.server.commands.admin.members.can_replace", lambda *_: True)
-    site.named("n1").conditions.set(
-        "healing_blocked",
-        "healing does nothing about n2: the copies of n3 are still being made, and may wait for a second machine: "
-        "if that is lost, too, only 'ringwise remove' of n2 ends this",
-        "start what is down, or add a machine with --join; 'ringwise remove' and 'ringwise replace' work as usual",
-    )
-    assert changes_in(site) == ["ringwise recover"]
-    assert site.status()["slots_without_copy"] is None
-
-
 @pytest.mark.parametrize("is_empty", [False, True])
 @pytest.mark.parametrize("places", ["a b c", "a b c d"])
 def test_no_command_is_advised_for_what_healing_does(monkeypatch, places, is_empty):

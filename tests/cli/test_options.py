@@ -12,12 +12,14 @@ import pytest
 from click.testing import CliRunner
 from harness.ports import free_ports
 
+from ringwise import __version__
 from ringwise.admin.node_client import Credentials, NodeClient, NodeError, UnreachableError
 from ringwise.admin.supervision import processes
 from ringwise.admin.supervision.dev_layout import Layout
 from ringwise.admin.supervision.processes import ProcessSupervisor, usable_cores
 from ringwise.admin.supervision.supervisor import DevSupervisor
 from ringwise.cli import cli
+from ringwise.core.cluster.formats import RELEASE_BEFORE
 from ringwise.core.gossip.presets import PRESETS
 from ringwise.runtime import serve as serve_module
 from ringwise.runtime.settings import MEMBERSHIPS, Settings, StartError, machine_memory_mb
@@ -48,12 +50,6 @@ def test_serve_has_the_documented_defaults(served: list[Settings]) -> None:
     assert settings.memtable_mb <= 512 and settings.memtable_mb + settings.cache_mb < machine_memory_mb() // 4
     expected = Settings(data_dir=Path.cwd() / "data" / "n1")
     assert replace(settings, memtable_mb=expected.memtable_mb, cache_mb=expected.cache_mb) == expected
-
-
-def test_the_front_port_of_an_earlier_supervisor_is_accepted_and_changes_nothing(served: list[Settings]) -> None:
-    serve()
-    serve("--front-port", "9379")
-    assert served[0] == served[1]
 
 
 @pytest.mark.parametrize(
@@ -296,20 +292,30 @@ def ping(port: int) -> object:
     [(b"+PONG\r\n", b"PONG"), (b"$4\r\nab\r\n\r\n", b"ab\r\n"), (b"*2\r\n:1\r\n$-1\r\n", [1, None])],
 )
 def test_a_call_reads_one_reply(reply: bytes, expected: object) -> None:
-    assert ping(_answering(b"%0\r\n" + reply)) == expected
+    assert ping(_answering(b"%0\r\n", reply)) == expected
+
+
+@pytest.mark.parametrize("release", [RELEASE_BEFORE, __version__, "1.0.0rc1", "0.8.0"])
+def test_a_call_is_sent_only_to_a_node_that_runs_beside_this_version(release: str) -> None:
+    hello = b"%%1\r\n+ringwise\r\n+%b\r\n" % release.encode()
+    if release == "0.8.0":
+        with pytest.raises(StartError, match=r"runs release 0\.8\.0"):
+            ping(_answering(hello))
+    else:
+        assert ping(_answering(hello, b"+PONG\r\n")) == b"PONG"
 
 
 def test_a_call_tells_errors_from_silence() -> None:
     with pytest.raises(NodeError, match="ERR no"):
-        ping(_answering(b"%0\r\n-ERR no\r\n"))
+        ping(_answering(b"%0\r\n", b"-ERR no\r\n"))
     with pytest.raises(NodeError, match="ERR too many"):  # and the connection is closed behind it
         ping(_answering(b"-ERR too many\r\n"))
     with pytest.raises(UnreachableError, match="closed the connection"):
-        ping(_answering(b"%0\r\n+PO"))
+        ping(_answering(b"%0\r\n", b"+PO"))
     with pytest.raises(UnreachableError, match="does not speak the Redis protocol"):
         ping(_answering(b"HTTP/1.1 200 OK\r\n"))
     with pytest.raises(UnreachableError, match="is it a Ringwise node"):
-        ping(_answering(b"+OK\r\n+PONG\r\n"))
+        ping(_answering(b"+OK\r\n"))
     with pytest.raises(UnreachableError, match="it wants TLS: name the authority"):
         ping(_answering(b"\x15\x03\x03\x00\x02\x02\x46"))
     with pytest.raises(UnreachableError, match="refused"):
@@ -330,6 +336,8 @@ def test_a_write_that_was_not_answered_is_not_called_undone(words: tuple[str, ..
     def vanish() -> None:
         with listener, listener.accept()[0] as connection:
             assert b"HELLO" in connection.recv(1000)
+            connection.sendall(b"%0\r\n")
+            assert b"\r\nk\r\n" in connection.recv(1000)
 
     threading.Thread(target=vanish, daemon=True).start()
     result = CliRunner().invoke(cli, [*words, "--port", str(listener.getsockname()[1])])
@@ -342,14 +350,15 @@ def test_a_write_that_was_never_sent_is_simply_unreachable() -> None:
     assert isinstance(result.exception, StartError) and "is a node running there?" in str(result.exception)
 
 
-def _answering(reply: bytes) -> int:
-    """A server that reads one command, answers and closes."""
+def _answering(*replies: bytes) -> int:
+    """A server that answers HELLO and then PING, as far as it has replies, and closes."""
     listener = socket.create_server(("127.0.0.1", 0))
 
     def answer() -> None:
         with listener, listener.accept()[0] as connection:
-            assert connection.recv(100).endswith(b"*1\r\n$4\r\nPING\r\n")
-            connection.sendall(reply)
+            for command, reply in zip((b"HELLO", b"PING"), replies, strict=False):
+                assert command in connection.recv(100)
+                connection.sendall(reply)
 
     threading.Thread(target=answer, daemon=True).start()
     port: int = listener.getsockname()[1]
@@ -380,7 +389,7 @@ def test_a_trial_cluster_takes_the_limits_that_a_node_takes(
 
 
 def test_a_value_that_arrives_in_pieces_is_not_taken_for_an_alert_of_tls(monkeypatch):
-    pieces = iter([b"%0\r\n$2\r\n", b"\x15\x03\r\n"])
+    pieces = iter([b"%0\r\n", b"$2\r\n", b"\x15\x03\r\n"])
     monkeypatch.setattr("ringwise.client.backends.blocking.Connection._receive", lambda *_: next(pieces))
     with socket.create_server(("127.0.0.1", 0)) as listener:
         assert NodeClient(*listener.getsockname(), Credentials()).call("GET", "k") == b"\x15\x03"

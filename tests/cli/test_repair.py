@@ -32,7 +32,6 @@ class Scene:
     def __init__(self, monkeypatch, nodes=3):
         self.cluster = cluster = Cluster(nodes, CONFIG)
         self.meanwhile = lambda: None
-        self.hidden = ()  # fields of the reply
         for number, key in enumerate(KEYS):
             cluster.nodes[0].put(key, b"v", ALL, Heard(), number)
         cluster.run()
@@ -45,10 +44,7 @@ class Scene:
     def _call(self, words):
         reader = hiredis.Reader()
         reader.feed(self.connection.run(*words))
-        reply = reader.gets()
-        for name in self.hidden if isinstance(reply, dict) else ():
-            reply.pop(name, None)
-        return reply
+        return reader.gets()
 
     def _sleep(self, _seconds):
         self.meanwhile()
@@ -225,9 +221,3 @@ def test_a_round_that_a_smaller_one_has_replaced_is_no_success(scene):
     scene.meanwhile = replace
     told = scene.repair()
     assert told.exit_code == 1 and "another repair took the place of this one" in told.stderr
-
-
-def test_a_node_of_an_earlier_version_cannot_tell_all(scene):
-    scene.hidden = (b"left_out", b"percent", b"asked_for")
-    told = scene.repair()
-    assert told.exit_code == 1 and "older than 0.4.0" in told.stderr

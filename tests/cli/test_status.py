@@ -120,12 +120,12 @@ def test_a_member_that_refuses_clients_is_not_called_down(monkeypatch: pytest.Mo
     assert "does not answer" not in told.output
 
 
-def test_a_node_of_the_version_before_tells_its_status(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_user_who_may_not_ask_for_the_slots_gets_the_rest_of_the_status(monkeypatch: pytest.MonkeyPatch) -> None:
     by_port = connections()
 
     def call(asked: NodeClient, *arguments: str, **_: object) -> Reply:
         if arguments == ("RW.MEMBERS", "STATUS"):
-            raise NodeError("ERR wrong number of arguments for 'rw.members' command")
+            raise NodeError("NOPERM User reader has no permissions to run the 'rw.members' command")
         return answer(by_port[asked.port], arguments)
 
     monkeypatch.setattr(NodeClient, "call", call)
@@ -158,14 +158,12 @@ def test_a_change_tells_its_bytes() -> None:
     assert str(change) == "n4 joins: 1,000 of 4,000 copies of slots moved (25%), about 2 MB of 8 MB"
 
 
-def test_versions_are_told_apart(monkeypatch):
+def test_the_version_is_shown(monkeypatch):
     connection = Connection(FakeNode())
     connection.run("HELLO", "3")
     monkeypatch.setattr(NodeClient, "call", lambda _node, *arguments, **_: answer(connection, arguments))
-    assert CliRunner().invoke(cli, ["--version"]).output == f"ringwise {__version__}\n" != "ringwise 0.1.0\n"
+    assert CliRunner().invoke(cli, ["--version"]).output == f"ringwise {__version__}\n"
     assert f"version {__version__}," in CliRunner().invoke(status).output
-    monkeypatch.setattr("ringwise.server.commands.admin.server_info.__version__", "0.1.0")
-    assert json.loads(CliRunner().invoke(status, ["--json"]).output)["members"][0]["version"] == "0.2.0"
 
 
 def test_slots_that_are_being_copied_count_as_far_as_they_are():
@@ -179,6 +177,9 @@ def test_slots_that_are_being_copied_count_as_far_as_they_are():
         "weights": [],
         "planning": 0,
         "members": [],
+        "critical_racks": [],
+        **dict.fromkeys(("slot_bytes", "heal_after_s", "needs_recovery", "lacks_voters", "healing_can_refill"), 0),
+        **dict.fromkeys(("slots_without_copy", "slots_without_majority"), 0),
     }
     _add_slots(cluster, {**reply, "moves": 4_000, "moves_left": 4_000, "arriving": {"n4": 2_000}, "switched": 700})
     assert str(cluster.change) == "n4 joins: 2,000 of 4,000 copies of slots moved (50%)"
@@ -216,7 +217,7 @@ def test_background_work_that_is_behind_says_so():
     members = [
         member("n1", scrubbed_s_ago=9_000, scrub_percent=0, compaction_bytes=5_000_000, reap_behind_s=3),
         member("n2", scrub_percent=41, compaction_bytes=2_500_000_000, reap_behind_s=600, slots_without_summary=7),
-        member("of 0.3.0"),
+        member("silent"),
     ]
     assert list(_background(ClusterStatus("c", 1, True, 3, 0, 0, members, []))) == [
         "last scrub: n1 2 h ago, n2 never (now at 41%)",

@@ -41,19 +41,17 @@ class Tour:
         cluster = DevCluster(self.directory, "--data-dir", name, *more, nodes=nodes, program=self.server)
         self.port = stack.enter_context(cluster).port
 
-    def all(self, backup=None):
-        """`backup` is one that the program can read; by default, that of the tour. `serve` asks no cluster, and is left out."""
+    def all(self):
+        """`serve` asks no cluster, and is left out."""
         with ExitStack() as stack:
             self.start(stack, "data", 4)
             self.keys_and_buckets()
             self.reports()
-            if "backup" in self.commands:  # the first release has none of these
-                self.files()
-                self.autoscale()
-                self.moves()
+            self.files()
+            self.autoscale()
+            self.moves()
             self.losses()
-        if "restore" in self.commands:
-            self.restore(backup or self.directory / "saved")
+        self.restore(self.directory / "saved")
         assert self.commands - self.seen == {"serve"}
 
     def keys_and_buckets(self):
@@ -61,36 +59,30 @@ class Tour:
         self.ask("bucket set carts --ttl 9000")
         assert "lww" in self.ask("bucket show carts") and "carts" in self.ask("bucket list")
         self.ask("bucket drop carts --yes")
-        if "undo" in self.commands:
-            assert "carts (dropped)" in self.ask("undo --list") and "bucket carts" in self.ask("undo --yes")
-            self.ask("bucket drop carts --yes")
+        assert "carts (dropped)" in self.ask("undo --list") and "bucket carts" in self.ask("undo --yes")
+        self.ask("bucket drop carts --yes")
         for key in ("kept", "gone"):
             self.ask(f"put {key} apples")
         self.ask("delete gone")
         assert "apples" in self.ask("get kept") and servers.ask(self.port, "GET", "gone") is None
-        if "user" in self.commands:
-            self.ask("user set reader +get")
-            assert "user reader" in self.ask("user list")
-            self.ask("user remove reader")
-        if "events" in self.commands:
-            self.ask("events Ex")
-            assert "xE" in servers.ask(self.port, "CONFIG", "GET", "notify-keyspace-events")
+        self.ask("user set reader +get")
+        assert "user reader" in self.ask("user list")
+        self.ask("user remove reader")
+        self.ask("events Ex")
+        assert "xE" in servers.ask(self.port, "CONFIG", "GET", "notify-keyspace-events")
 
     def reports(self):
         assert "n4" in self.ask("status", code=None) and "n4" in self.ask("ring")
         assert "kept" in self.ask("explain kept")
         self.ask("repair --watch")
-        if "hot" in self.commands:
-            self.ask("hot")
+        self.ask("hot")
 
     def files(self):
         assert "n4" in self.ask("compact") and "n4" in self.ask("backup saved")
-        if "backups" in self.commands:
-            assert "complete" in self.run("backups saved")
-        if "--download" in self.run("backup --help"):
-            assert "n4" in self.ask("backup fetched --download")
-            self.ask("backup -")
-            (self.directory / "streamed.tar").write_bytes(self.stdout)
+        assert "complete" in self.run("backups saved")
+        assert "n4" in self.ask("backup fetched --download")
+        self.ask("backup -")
+        (self.directory / "streamed.tar").write_bytes(self.stdout)
         self.ask("export keys.jsonl")
         assert servers.ask(self.port, "DEL", "kept") == 1
         self.ask("import keys.jsonl")
@@ -109,12 +101,9 @@ class Tour:
     def moves(self):
         """At a key a second, the change is still under way when it is aborted."""
         assert "would move" in self.ask("plan --add 1")
-        if "regroup" in self.commands:
-            assert "few sets of owners already" in self.ask("regroup", code=1)
-        if "heal" in self.commands:
-            assert "healing is off" in self.ask("heal")
-        if "rack" in self.commands:
-            assert "there is no member n9" in self.ask("rack a n9", code=1)
+        assert "few sets of owners already" in self.ask("regroup", code=1)
+        assert "healing is off" in self.ask("heal")
+        assert "there is no member n9" in self.ask("rack a n9", code=1)
         servers.ask(self.port, "MSET", *map(str, range(6_000)), timeout_seconds=PATIENCE_S)
         for line in ("pace 1", "leave n4", "weight n1 1.1", "abort", "pace 50000"):
             self.ask(line)
@@ -123,11 +112,9 @@ class Tour:
     def losses(self):
         self.stop(4)
         assert "place of n4 is free" in self.ask("replace n4")
-        if "remove" in self.commands:
-            assert "n4 is no member" in self.ask("remove n4")
-        if "recover" in self.commands:
-            self.stop(3)
-            assert "goes on with n1, n2" in self.ask("recover --yes")
+        assert "n4 is no member" in self.ask("remove n4")
+        self.stop(3)
+        assert "goes on with n1, n2" in self.ask("recover --yes")
 
     def stop(self, last):
         self.run(f"dev stop {last}")

@@ -6,7 +6,6 @@ from functools import partial, reduce
 import pytest
 from tests.sim.day import KEYS, Day
 
-from ringwise.cli.older_restores import older_batches
 from ringwise.core.cluster.restoring import end_restore
 from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, indexed_if_large
@@ -16,7 +15,6 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import encoded
 from ringwise.core.data.types.or_map import SORTED
-from ringwise.core.transfer import older_restores
 from ringwise.core.transfer.task_notes import decode_notes
 from ringwise.sim import backups
 from ringwise.sim.scenario import Scenario
@@ -25,7 +23,7 @@ from ringwise.sim.small_ring import small_ring
 from ringwise.sim.small_trees import small_trees
 from ringwise.storage.backups import joined_copies, tasks
 from ringwise.storage.backups.backup import Backup
-from ringwise.storage.backups.reader import EVERY_SLOT, BackupReader, records_in
+from ringwise.storage.backups.reader import records_in
 from ringwise.storage.errors import DataLost
 
 NAMES = range(150)
@@ -35,8 +33,6 @@ PAIRS = [word for name in NAMES for word in (name, name)]
 @pytest.fixture
 def day(monkeypatch):
     monkeypatch.setattr(tasks, "BATCH_BYTES", 3_000)
-    monkeypatch.setattr(older_restores, "CHUNK_BYTES", 1_000)
-    monkeypatch.setattr(older_restores, "STAGED_BYTES_MAX", 5_000)
     monkeypatch.setattr(joined_copies, "MEMORY_BYTES_MAX", 1)
     with small_ring(), small_trees(500):
         day = Day()
@@ -90,18 +86,6 @@ def move_to_a_new_cluster(day, seed):
     return new
 
 
-def load_as_0_8_0(backup, cluster):
-    backups.load(backup, cluster, [])
-    reader = BackupReader(backup)
-    owners = cluster.nodes[0].topology.document.owners()
-    *batches, _ = older_batches(reader.runs(reader.unsettled(), EVERY_SLOT), owners, takes_chunks=True)
-    for node in cluster.nodes:
-        machine = cluster.machine(node.name)
-        for data in (each.data for each in batches if node.id in each.owners):
-            cluster.ask(machine, partial(node.older_restore.load, backups.NAME, 0, len(data), data))
-        cluster.ask(machine, partial(node.store.checkpoint, bool))
-
-
 def load_twice(backup, cluster):
     backups.load(backup, cluster)
     for node in cluster.nodes:
@@ -109,7 +93,7 @@ def load_twice(backup, cluster):
     backups.load(backup, cluster)
 
 
-@pytest.mark.parametrize("load", [backups.load, load_twice, load_as_0_8_0])
+@pytest.mark.parametrize("load", [backups.load, load_twice])
 def test_copies_that_differ_are_joined_and_restored_without_being_read_whole(day, monkeypatch, load):
     diverge(day)
     backup, copies = Backup([snapshot_of(day, machine) for machine in day.machines]), {}

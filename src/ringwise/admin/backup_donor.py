@@ -20,12 +20,11 @@ from ringwise.core.cluster.document import NodeId
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS
-from ringwise.core.data.row_batch import Run
 from ringwise.storage.backups.backup import Backup
 from ringwise.storage.backups.engine_files import EngineFiles
 from ringwise.storage.backups.fetched_files import FetchedFiles, RemoteFile
 from ringwise.storage.backups.reader import BackupReader, Hint, Unsettled, sources_of, unsettled_in
-from ringwise.storage.backups.tasks import Batch, Task, TaskRead, tasks_of
+from ringwise.storage.backups.tasks import Batch, Owners, Task, TaskRead, batches_of, tasks_of
 from ringwise.storage.errors import BackupUnusable, StorageError
 
 FETCHED_AT_ONCE = 4  # A task fetches so many of its files side by side.
@@ -58,14 +57,14 @@ class AttemptReader:
     backup: Backup
     files: Mapping[NodeId, EngineFiles]
     unsettled: Unsettled
-    make_batches: Callable[[Iterator[Run]], Iterator[Batch | TaskRead]]
+    owners: Owners
 
     def __call__(self, attempt: Attempt) -> Iterator[Item]:
         """Yields the batches of an attempt. Raises OSError, and BackupUnusable for damage that belongs to no snapshot."""
         task, avoided, paths = attempt
         with closing(_reader_of(self.backup, self.files, paths)) as reader:
             try:
-                yield from self.make_batches(reader.runs(self.unsettled, task.slots, task.buckets, avoided))
+                yield from batches_of(reader.runs(self.unsettled, task.slots, task.buckets, avoided), self.owners)
             except (StorageError, PageUnreadable) as error:
                 if not (damage := reader.take_damage()):
                     raise BackupUnusable(str(error)) from error

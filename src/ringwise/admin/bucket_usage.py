@@ -7,22 +7,15 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from ringwise.admin.cluster_status import ASKED_AT_ONCE
-from ringwise.admin.node_client import DECISION_TIMEOUT_S, CallError, NodeClient, NodeError
-from ringwise.admin.older_nodes import lacks_subcommand
+from ringwise.admin.node_client import DECISION_TIMEOUT_S, CallError, NodeClient
 
 
 def with_usage(node: NodeClient, buckets: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Returns the descriptions of the buckets, each extended by its numbers of keys, bytes and requests.
 
-    The requests are summed over all nodes that answer, since the start of each. If the node is too old to report usage, the
-    descriptions stay unchanged.
+    The requests are summed over all nodes that answer, since the start of each.
     """
-    try:
-        usage = {each["bucket"]: each for each in node.json("RW.BUCKET", "USAGE", timeout_s=DECISION_TIMEOUT_S)}
-    except NodeError as error:
-        if lacks_subcommand(error.reason):  # a node of 0.4.0 (T6)
-            return buckets
-        raise
+    usage = {each["bucket"]: each for each in node.json("RW.BUCKET", "USAGE", timeout_s=DECISION_TIMEOUT_S)}
 
     def ask(address: str) -> Any:
         host, _, port = address.rpartition(":")

@@ -13,8 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from ringwise.admin.node_client import NodeClient, NodeError, UnreachableError
-from ringwise.admin.older_advice import outage_in_conditions, without_advice
+from ringwise.admin.node_client import CallError, NodeClient, NodeError, UnreachableError
 from ringwise.admin.sizes import size_text
 from ringwise.core.status_conditions import SEE_STATUS
 from ringwise.wire.refusals import NOT_SERVED, REASONS, field_of
@@ -137,7 +136,7 @@ class ClusterStatus:
     needs_recovery: bool = False  # the members that are down cannot be replaced one by one (T8)
     owner_sets: int | None = None  # None while slots move
     worth_regrouping: bool = False
-    heal_after_s: int | None = None  # It is 0 if healing is off, and None in a version without it.
+    heal_after_s: int | None = None  # It is 0 if healing is off, and None if the node has not told it.
     critical_racks: list[dict[str, Any]] = field(default_factory=list)  # Each has `datacenter`, `rack` and `slots`.
     good_backup_s_ago: int | None = None  # The last backup with all writes began then. None: no member knows of one.
     complete_backup_s_ago: int | None = None
@@ -148,7 +147,7 @@ class ClusterStatus:
     lacks_voters: bool = False
     healing_can_refill: bool = False
     has_only_copy: bool = False
-    slots_without_copy: int | None = None  # Both are None if the node that was asked runs 0.8.0.
+    slots_without_copy: int | None = None  # Both are None if the node has not told them.
     slots_without_majority: int | None = None
 
 
@@ -189,7 +188,7 @@ def survey(node: NodeClient) -> tuple[ClusterStatus, dict[str, dict[str, str]]]:
     for member in members:
         member.outdated = any(f" {member.name} (at " in text for text in refusals)
     if cluster.epoch:
-        with suppress(NodeError):  # the version before this one does not know the command (T6)
+        with suppress(NodeError):  # The user may lack the right, and `status` then shows the rest.
             _add_slots(cluster, node.json("RW.MEMBERS", "STATUS"))
     for name in ("good_backup_s_ago", "complete_backup_s_ago", "future_backup_s_ahead"):
         setattr(cluster, name, min((int(each[name]) for _, each in asked if each.get(name)), default=None))
@@ -213,14 +212,12 @@ def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
     cluster.change = change_status(reply)
     if cluster.change is not None:
         percents = {member.name: member.fill_percent for member in cluster.members if member.filling}
-        cluster.change.copied += sum(
-            count * percents.get(name, 0) // 100 for name, count in reply.get("arriving", {}).items()
-        )
-    cluster.heal_after_s = reply.get("heal_after_s")
+        cluster.change.copied += sum(count * percents.get(name, 0) // 100 for name, count in reply["arriving"].items())
+    cluster.heal_after_s = reply["heal_after_s"]
     _add_outage(cluster, reply)
     cluster.owner_sets = reply.get("owner_sets")
     cluster.worth_regrouping = bool(reply.get("worth_regrouping"))
-    cluster.critical_racks = reply.get("critical_racks", [])
+    cluster.critical_racks = reply["critical_racks"]
     slots = {member["node"]: member for member in reply["members"]}
     for member in cluster.members:
         if member.name in slots:
@@ -228,19 +225,17 @@ def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
             member.weight = known["weight"]
             member.slots = known["slots"]
             member.slots_planned = known["slots_planned"]
-            member.datacenter = known.get("datacenter", "")
-            member.machine = known.get("machine", "")
+            member.datacenter = known["datacenter"]
+            member.machine = known["machine"]
 
 
 def _add_outage(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
-    if "lacks_voters" not in reply:  # The node runs 0.8.0 (T6).
-        reply = reply | outage_in_conditions(reply, [(each.refilling, each.conditions) for each in cluster.members])
     cluster.needs_recovery = bool(reply["needs_recovery"])
     cluster.lacks_voters = bool(reply["lacks_voters"])
     cluster.healing_can_refill = bool(reply["healing_can_refill"])
-    cluster.slots_without_copy = reply.get("slots_without_copy")
-    cluster.slots_without_majority = reply.get("slots_without_majority")
-    cluster.has_only_copy = bool(cluster.slots_without_copy or reply.get("has_only_copy"))
+    cluster.slots_without_copy = reply["slots_without_copy"]
+    cluster.slots_without_majority = reply["slots_without_majority"]
+    cluster.has_only_copy = bool(cluster.slots_without_copy)
 
 
 def change_status(reply: dict[str, Any]) -> ChangeStatus | None:
@@ -250,8 +245,8 @@ def change_status(reply: dict[str, Any]) -> ChangeStatus | None:
     return ChangeStatus(
         **{name: reply[name] for name in names},
         planning=bool(reply["planning"]),
-        slot_bytes=reply.get("slot_bytes", 0.0),
-        copied=reply.get("switched", 0),
+        slot_bytes=reply["slot_bytes"],
+        copied=reply["switched"],
     )
 
 
@@ -281,7 +276,7 @@ def _member_status(node: NodeClient, known: dict[str, str], line: str) -> tuple[
     if not (info := _ask(node, member, known)):
         return member, {}
     member.answers = True
-    member.version = _version(info)
+    member.version = info["ringwise_version"]
     member.name = info["node"]
     member.epoch = int(info["epoch"])
     member.members_up = int(info["members_up"])
@@ -324,7 +319,7 @@ def _ask(node: NodeClient, member: MemberStatus, known: dict[str, str]) -> dict[
         except UnreachableError as error:
             member.silence = member.silence or error.reason
             continue
-        except NodeError as error:
+        except CallError as error:
             member.refusal = error.reason
             return {}
         if info.get("node_id") == member.id:
@@ -347,15 +342,6 @@ def _refusals(info: dict[str, str]) -> dict[str, dict[str, int]]:
             name, _, count = pair.partition("=")
             refusals.setdefault(reason, {})[name] = int(count)
     return refusals
-
-
-def _version(info: dict[str, str]) -> str:
-    """Returns the release that a node runs, from its INFO.
-
-    Release 0.2.0 also calls itself 0.1.0, but needs another upgrade. Of the two, only 0.2.0 reports a data centre.
-    """
-    version = info["ringwise_version"]
-    return "0.2.0" if version == "0.1.0" and "datacenter" in info else version
 
 
 def _attention(cluster: ClusterStatus) -> list[str]:
@@ -500,6 +486,6 @@ def _conditions(members: list[MemberStatus]) -> list[str]:
     for member in members:
         for condition, text in member.conditions.items():
             if condition != "member_refused" or not any(port in text for port in explained):
-                shown = without_advice(condition, text).removesuffix(f" / {SEE_STATUS}")
+                shown = text.removesuffix(f" / {SEE_STATUS}")
                 names.setdefault(shown, []).append(member.name)
     return [f"{', '.join(each)}: {text}" for text, each in names.items()]

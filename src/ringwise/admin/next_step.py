@@ -189,8 +189,6 @@ def _loss_text(cluster: ClusterStatus) -> str:
     """Returns a sentence, to be appended to an advice, on what is lost with the members that are down. Returns "" if a
     majority has all their writes.
     """
-    if cluster.slots_without_copy is None and cluster.needs_recovery:
-        return ". Acknowledged writes may be lost with the members that are down"
     parts = []
     if cluster.slots_without_copy:
         parts.append(f"all keys in {cluster.slots_without_copy:,} slots are lost, unless a backup has them")

@@ -5,6 +5,7 @@ that it names.
 from __future__ import annotations
 
 import contextlib
+import re
 import ssl
 import time
 from dataclasses import dataclass
@@ -14,6 +15,7 @@ import hiredis
 
 from ringwise.client.backends.blocking import Connection
 from ringwise.client.commands import pack
+from ringwise.core.cluster.formats import RELEASE_BEFORE
 from ringwise.runtime.settings import StartError
 from ringwise.wire.replies import json_value
 from ringwise.wire.resp import ADMIN_CLIENT_NAME
@@ -75,8 +77,8 @@ class NodeClient:
     def call(self, *arguments: str | bytes, bucket: str = "", timeout_s: float = TIMEOUT_S) -> Reply:
         """Sends one command to the node on a new connection, and returns the reply. Maps become dicts, since it speaks RESP3.
 
-        Raises UnreachableError if there is no answer, and NodeError for an error reply. `timeout_s` limits each silence and
-        not the whole call, because a large value on a slow line takes long.
+        Raises UnreachableError if there is no answer, NodeError for an error reply, and CallError if the node's release is too
+        old. `timeout_s` limits each silence and not the whole call, because a large value on a slow line takes long.
         """
         address = f"{self.host}:{self.port}"
         password, tls, inner, user = self.credentials
@@ -86,19 +88,18 @@ class NodeClient:
             connection = _Connection.open(target, time.monotonic() + timeout_s, tls)
             with contextlib.closing(connection):
                 connection.timeout_s = timeout_s
-                # A command is not sent before the node has accepted the password and the bucket.
+                # A command is not sent before the node has accepted the password and the bucket, and has told its release.
                 if password is not None:
                     connection.ask(("AUTH", user, password) if user else ("AUTH", password))
                 if bucket:
                     connection.ask(("SELECT", bucket))
+                _check_release(address, *connection.ask(("HELLO", "3", "SETNAME", ADMIN_CLIENT_NAME)))
                 sent = True
-                hello, reply = connection.ask(("HELLO", "3", "SETNAME", ADMIN_CLIENT_NAME), arguments)
+                (reply,) = connection.ask(arguments)
         except hiredis.ProtocolError as error:
             raise UnreachableError(f"{address} does not speak the Redis protocol") from error
         except OSError as error:
             raise UnreachableError(f"{address}: {_reason(error, tls)}", sent=sent) from error
-        if not isinstance(hello, dict):
-            raise UnreachableError(f"{address} does not speak this protocol; is it a Ringwise node?")
         return reply  # type: ignore[no-any-return]
 
     def json(self, *arguments: str | bytes, bucket: str = "", timeout_s: float = TIMEOUT_S) -> Any:
@@ -136,6 +137,23 @@ class _Connection(Connection):
             raise ConnectionError(0, f"it wants TLS: {_NAME_AUTHORITY}")
         self._has_heard = True
         return data
+
+
+def _check_release(address: str, hello: object) -> None:
+    """Raises CallError unless the reply to HELLO is that of a node which runs beside this version (T6).
+
+    An older node would refuse only some of the requests, and answer others with fields or keys missing.
+    """
+    if not isinstance(hello, dict):
+        raise UnreachableError(f"{address} does not speak this protocol; is it a Ringwise node?")
+    release = hello.get(b"ringwise", b"").decode()
+    if release and _numbers_of(release) < _numbers_of(RELEASE_BEFORE):
+        reason = f"{address} runs release {release}, and this command needs {RELEASE_BEFORE} or later"
+        raise CallError(reason, f"{reason}; use the ringwise command of that release (docs/operate/upgrade.md)")
+
+
+def _numbers_of(release: str) -> list[int]:
+    return list(map(int, re.findall(r"[0-9]+", release)))
 
 
 def _packed(words: tuple[str | bytes, ...]) -> bytes:

@@ -95,7 +95,7 @@ def described(document: Document, cluster: ClusterStatus, infos: Mapping[str, Ma
             "state": state_of(member),
             "http": http.get(member.name),
             "counters": {name: int(infos[member.id].get(name, 0)) for name in COUNTERS},
-            "keys": int(keys) if (keys := infos[member.id].get("stored_keys")) else None,  # T6: 0.3.0 tells none
+            "keys": int(keys) if (keys := infos[member.id].get("stored_keys")) else None,
             "errors": _errors(member, infos[member.id]),
             "durations": {kind: _buckets(infos[member.id].get(f"durations_{kind}", "")) for kind in ("read", "write")},
         }

@@ -16,7 +16,6 @@ from ringwise.admin.download import Download
 from ringwise.admin.incremental import IncrementalUpload, Summary
 from ringwise.admin.node_client import CallError, NodeClient
 from ringwise.admin.object_store import StoreError
-from ringwise.admin.older_nodes import lacks_arguments
 from ringwise.admin.s3_backups import S3Backups
 from ringwise.admin.transfer.fingerprint import wall_ms
 from ringwise.cli.jobs import ask_all, await_jobs, clients_of, document_at, failure_text, run_jobs, share_progress
@@ -24,7 +23,6 @@ from ringwise.cli.node_options import at_node
 from ringwise.cli.options import PathOrUrl, as_json
 from ringwise.cli.output import aligned, print_json, print_result, size_text, warn
 from ringwise.core.cluster.document import Document, Member, NodeId
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.restoring import layout_of
 from ringwise.storage.backups.backup import check_backups, slots_at_risk, snapshot_name
 from ringwise.storage.backups.backup_archive import end_archive
@@ -100,8 +98,6 @@ def backup(
     began_s = time.monotonic()
     failures: dict[Member, str] = {}
     infos = ask_all(clients, failures, "INFO", "server")
-    if older := [member.name for member, info in infos.items() if "ringwise_version:0.1.0" in info]:
-        raise click.ClickException(f"{', '.join(older)}: older than 0.3.0; use the command of that release")
     if if_first and infos and not _is_at(node, first := next(iter(infos)), document):
         print_result(
             as_json, {"backup": None, "left_to": first.name}, f"the backup is left to {first.name}, which is up"
@@ -114,15 +110,15 @@ def backup(
         raise click.ClickException(f"{failure_text(failures)}. Nothing was saved{hint}")
     place = str(target / name) if isinstance(target, Path) else name
     if isinstance(target, Path) and not download:
-        prepared = _make_snapshots(clients, failures, document, "PREPARE", name, str(target))
+        prepared = _make_snapshots(clients, failures, "PREPARE", name, str(target))
         results = _finish_on_nodes(clients, failures, name, prepared, partial)
     elif isinstance(target, S3Backups):
-        staged = _make_snapshots(clients, failures, document, "STAGE", name)
+        staged = _make_snapshots(clients, failures, "STAGE", name)
         upload = _upload_new_files if incremental else _upload_archive
         results, key = upload(clients, failures, document, name, staged, target, partial)
         place = f"{target.store.url}/{key}"
     else:
-        staged = _make_snapshots(clients, failures, document, "STAGE", name)
+        staged = _make_snapshots(clients, failures, "STAGE", name)
         results = _download(clients, failures, name, staged, target, partial)
     state = _state_of(document, name, results, failures, partial)
     if failures:
@@ -178,12 +174,12 @@ def _state_of(document: Document, name: str, results: Results, failures: dict[Me
 def _tell_members(clients: dict[Member, NodeClient], state: State, age_s: float) -> None:
     """Tells the members that a good backup was saved, which began `age_s` seconds ago, so that they can report its age.
 
-    A failure is only a warning. Members of 0.7.0 do not know this request, which is no failure.
+    A failure is only a warning.
     """
     failures: dict[Member, str] = {}
     kind = "COMPLETE" if state == State.COMPLETE else "PARTIAL"
     ask_all(clients, failures, "RW.BACKUP", "SAVED", kind, str(int(1000 * age_s)))
-    if failures := {member: reason for member, reason in failures.items() if not lacks_arguments(reason)}:
+    if failures:
         warn(f"the backup is saved, but these members have not noted that. {failure_text(failures)}")
 
 
@@ -216,7 +212,6 @@ def _make_directory(directory: Path, is_needed: bool) -> None:
 def _make_snapshots(
     clients: dict[Member, NodeClient],
     failures: dict[Member, str],
-    document: Document,
     action: str,
     name: str,
     *words: str,
@@ -227,8 +222,7 @@ def _make_snapshots(
     The others are added to `failures`. Agreed steps on groups of keys, such as transactions, are paused until each snapshot
     has its last write (R12).
     """
-    can_pause = document.allows(Format.AGREED_STEPS)
-    pausing = {member: each for member, each in clients.items() if can_pause and member not in failures}
+    pausing = {member: each for member, each in clients.items() if member not in failures}
     too_late: dict[Member, str] = {}
     try:
         ask_all(pausing, failures, "RW.BACKUP", "PAUSE", name)

@@ -44,8 +44,6 @@ def heal(delay: int | None, node: NodeClient, as_json: bool) -> None:
     writes at the consistency level `one` may be lost if only that machine had acknowledged them.
     """
     reply = node.json("RW.MEMBERS", "STATUS")
-    if "heal_after_s" not in reply:
-        raise click.ClickException("healing needs a node of 0.8.0 or later")
     if delay is not None:
         reply = node.json("RW.MEMBERS", "HEAL", str(delay), timeout_s=DECISION_TIMEOUT_S) | {"heal_after_s": delay}
     print_result(

@@ -12,7 +12,6 @@ from typing import Any, TypeVar
 import click
 
 from ringwise.admin.node_client import CallError, NodeClient, NodeError
-from ringwise.admin.older_nodes import lacks_arguments
 from ringwise.core.cluster.document import Document, Member, TopologyTooNew
 from ringwise.core.cluster.formats import FORMAT
 from ringwise.core.cluster.ring import SLOTS
@@ -80,12 +79,7 @@ def document_at(node: NodeClient) -> Document:
     """Fetches the topology document from a node. Raises CallError if the request fails, and ClickException if the document's
     format is too new.
     """
-    try:
-        return document_in(node.call("RW.BACKUP", "TOPOLOGY", str(FORMAT), timeout_s=TIMEOUT_S))
-    except NodeError as error:
-        if not lacks_arguments(error.reason):  # a node before 0.5.0 takes no format
-            raise
-    return document_in(node.call("RW.BACKUP", "TOPOLOGY", timeout_s=TIMEOUT_S))
+    return document_in(node.call("RW.BACKUP", "TOPOLOGY", str(FORMAT), timeout_s=TIMEOUT_S))
 
 
 def clients_of(document: Document, node: NodeClient) -> dict[Member, NodeClient]:

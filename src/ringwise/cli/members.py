@@ -7,8 +7,7 @@ from typing import Any
 
 import click
 
-from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient, NodeError
-from ringwise.admin.older_nodes import lacks_arguments
+from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient
 from ringwise.cli.jobs import patiently
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
@@ -149,12 +148,7 @@ def weight(name: str, weight: str, node: NodeClient, as_json: bool) -> None:
 def rack(rack: str, names: tuple[str, ...], node: NodeClient, as_json: bool) -> None:
     """Record that the members NAMES are in RACK now. Slots move, so that the copies of a key are in different racks again."""
     text = f"the rack of {', '.join(names)} is {rack!r}, and slots move accordingly; {WATCH}"
-    try:
-        _change(node, as_json, text, "RACK", rack, *names)
-    except NodeError as error:
-        if lacks_arguments(error.reason):
-            raise click.ClickException("this command needs a node of 0.8.0 or later: ask another one") from None
-        raise
+    _change(node, as_json, text, "RACK", rack, *names)
 
 
 @click.command()
@@ -205,14 +199,7 @@ def change_machine(node: NodeClient, as_json: bool, outcome: str, *command: str)
     """Sends a command that concerns a whole machine, and prints the machine's name and members, followed by the text
     `outcome`.
     """
-    try:
-        reply = node.json(*command, timeout_s=DECISION_TIMEOUT_S)
-    except NodeError as error:
-        if lacks_arguments(error.reason):
-            raise click.ClickException(
-                "--machine needs a node of 0.7.0 or later: name the members one by one"
-            ) from None
-        raise
+    reply = node.json(*command, timeout_s=DECISION_TIMEOUT_S)
     print_result(as_json, reply, f"machine {reply['machine']} ({', '.join(reply['nodes'])}) {outcome}")
 
 
@@ -248,10 +235,9 @@ def _print(reply: dict[str, Any]) -> None:
         for member in reply["members"]
     ]
     print_table(("member", "weight", "slots now", "slots then"), members)
-    if "owner_sets" in reply:  # older nodes do not tell it
-        click.echo(f"sets of owners: {reply['owner_sets']:,} now, and {reply['owner_sets_planned']:,} then")
-        chances = f"{100 * reply['loss_chance']:.3g}% now, and {100 * reply['loss_chance_planned']:.3g}% then"
-        click.echo(f"chance that three failed nodes take all copies of a slot: {chances}")
+    click.echo(f"sets of owners: {reply['owner_sets']:,} now, and {reply['owner_sets_planned']:,} then")
+    chances = f"{100 * reply['loss_chance']:.3g}% now, and {100 * reply['loss_chance_planned']:.3g}% then"
+    click.echo(f"chance that three failed nodes take all copies of a slot: {chances}")
     now = reply["worst_load"]
     then = reply["worst_load_planned"]
     click.echo(f"the fullest member has {now:.3f} times its fair share now, and {then:.3f} times then")

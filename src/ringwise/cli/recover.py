@@ -81,9 +81,7 @@ def recover(
 def _recover_cluster(node: NodeClient, yes: bool) -> tuple[str, dict[str, object]]:
     document = document_at(node)
     clients = clients_of(document, node)
-    down = _status(node).get("down")
-    if down is None:
-        raise click.ClickException("this node is older than 0.3.0: start the survivors with this version first")
+    down = _status(node)["down"]
     lost = [member for member in clients if member.name in down]
     if not lost:
         return "all members are up, so there is nothing to recover", {"lost": [], "epoch": document.epoch}

@@ -36,14 +36,13 @@ def repair(slot: int | None, watch: bool, node: NodeClient, as_json: bool) -> No
     node.call("RW.REPAIR", *(() if slot is None else ("SLOT", str(slot))))
     status = node.json("RW.REPAIR", "STATUS")
     with status_line() as show:
-        while watch and status["running"] and status.get("percent") != 100:
-            percent = f"{status['percent']}%, " if "percent" in status else ""
-            show(f"comparing: {percent}with {status['with']}, {status['left']:,} keys to look at again")
+        while watch and status["running"] and status["percent"] != 100:
+            show(f"comparing: {status['percent']}%, with {status['with']}, {status['left']:,} keys to look at again")
             time.sleep(POLL_S)
             status = node.json("RW.REPAIR", "STATUS", timeout_s=TIMEOUT_S)
-    if watch and status.get("asked_for", "all") not in ("all", str(slot)):
+    if watch and status["asked_for"] not in ("all", str(slot)):
         raise click.ClickException("the node was restarted, or another repair took the place of this one; try again")
-    # A node also begins rounds by itself, so it counts this one apart. Release 0.4.0 counts only from its start.
+    # A node also begins rounds by itself, so it counts this one apart. It tells these counts when the round is over.
     status |= {name: status.get(f"round_{name}", status[name] - before[name]) for name in COUNTERS}
     status = {name: value for name, value in status.items() if not name.startswith("round_")}
     if watch:
@@ -62,12 +61,7 @@ def _print(status: dict[str, Any]) -> None:
 
 
 def _is_complete(status: dict[str, Any]) -> bool:
-    """Returns whether a round of repair has left nothing out, and prints on stderr what it has left out.
-
-    Raises ClickException if the node is too old to tell.
-    """
-    if "left_out" not in status:
-        raise click.ClickException("this node is older than 0.4.0, and does not tell what it has left out")
+    """Returns whether a round of repair has left nothing out, and prints on stderr what it has left out."""
     lines = [f"{counted(each['slots'], 'slot')} with {each['peer']}: {each['text']}" for each in status["left_out"]]
     for line in lines:
         click.echo(f"left out: {line}", err=True)

@@ -37,7 +37,6 @@ from ringwise.cli.jobs import (
     run_jobs,
 )
 from ringwise.cli.node_options import at_node
-from ringwise.cli.older_restores import OlderCluster
 from ringwise.cli.options import as_json
 from ringwise.cli.output import print_result, warn
 from ringwise.cli.restore_bucket import restore_bucket
@@ -47,7 +46,6 @@ from ringwise.cli.times import past_time
 from ringwise.core.cluster.bucket_rules import is_label
 from ringwise.core.cluster.copies import copies_text
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, Member, TopologyTooNew
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.restoring import SavedBuckets
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.runtime.files import raise_file_limit
@@ -167,7 +165,7 @@ def _restore(donor: BackupDonor, share: Share, node: NodeClient, as_json: bool) 
     except (StorageError, PageUnreadable, OSError) as error:
         raise click.ClickException(f"{error}. Nothing was restored: {BACKUP_REMEDY}") from error
     tasks = donor.tasks()
-    cluster, clients = _begin(backup, share, node)
+    cluster, clients = _begin(backup, node)
     try:
         TaskRunner(donor, unsettled, cluster).run(share_of(tasks, *share))
         records = _verify(cluster, clients, tasks)
@@ -191,7 +189,7 @@ def _restore(donor: BackupDonor, share: Share, node: NodeClient, as_json: bool) 
     print_result(as_json, {"backup": backup.name, "records": records, "missing": backup.missing}, text)
 
 
-def _begin(backup: Backup, share: Share, node: NodeClient) -> tuple[NewCluster, dict[Member, NodeClient]]:
+def _begin(backup: Backup, node: NodeClient) -> tuple[NewCluster, dict[Member, NodeClient]]:
     """Begins the restore, which gives the cluster the buckets of the backup unless an earlier run has done so.
 
     Returns the object through which to send rows to the cluster, and a client for each member.
@@ -206,12 +204,7 @@ def _begin(backup: Backup, share: Share, node: NodeClient) -> tuple[NewCluster, 
             click.echo(f"bucket {rules.label}: N is {copies_text(rules.n)}, and was {copies_text(before.n)}", err=True)
     clients = clients_of(document, node)
     by_id = {member.id: client for member, client in clients.items()}
-    allows = document_at(node).allows
-    if allows(Format.BULK_ROWS):
-        return NewCluster(name, by_id, document.owners()), clients
-    if share.machines > 1:
-        raise click.ClickException(f"these nodes are too old for --share. {AGAIN}, without that option")
-    return OlderCluster(name, by_id, document.owners(), allows(Format.RESTORE_IN_PARTS)), clients
+    return NewCluster(name, by_id, document.owners()), clients
 
 
 def _verify(cluster: NewCluster, clients: dict[Member, NodeClient], tasks: list[Task]) -> int | None:

@@ -27,13 +27,12 @@ from ringwise.admin.transfer.importer import Importer
 from ringwise.admin.transfer.journal import Journal
 from ringwise.admin.transfer.members import MemberTable
 from ringwise.cli.export_import import LISTED_MAX, key_progress
-from ringwise.cli.jobs import document_at, progress
+from ringwise.cli.jobs import progress
 from ringwise.cli.output import counted, print_json
-from ringwise.cli.saved_buckets import WRITTEN_SINCE, Result, check_mode, exit_code, target_bucket
+from ringwise.cli.saved_buckets import WRITTEN_SINCE, Result, exit_code, target_bucket
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.bucket_rules import find
 from ringwise.core.cluster.document import BucketRules
-from ringwise.core.cluster.formats import Format
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import key_of
@@ -72,23 +71,18 @@ def restore_bucket(backup: Backup, source: str, target: str, mode: Mode, node: N
 
 def write_bucket(backup: Backup, saved: BucketRules, target: str, mode: Mode, node: NodeClient) -> Result:
     """Writes or merges the keys of a saved bucket into the bucket `target`, as `mode` says. Raises ClickException."""
-    document = document_at(node)
-    check_mode(mode, document)
     if mode is Mode.MERGE:
         return _merge_bucket(backup, saved, target, node)
-    can_merge = document.allows(Format.SAVED_VALUES)
-    return _copy_bucket(backup, saved, target, mode is Mode.REPLACE, node, can_merge=can_merge)
+    return _copy_bucket(backup, saved, target, mode is Mode.REPLACE, node)
 
 
-def _copy_bucket(
-    backup: Backup, saved: BucketRules, target: str, replace: bool, node: NodeClient, *, can_merge: bool
-) -> Result:
+def _copy_bucket(backup: Backup, saved: BucketRules, target: str, replace: bool, node: NodeClient) -> Result:
     """Writes the keys of a saved bucket into the bucket `target`, and compares them. Raises ClickException.
 
-    If the cluster `can_merge`, lists keep their positions, so that a later --merge does not add their elements again.
+    Lists keep their positions, so that a later --merge does not add their elements again.
     """
     try:
-        with closing(_SavedBucket(can_merge)) as lines, closing(Journal()) as journal:
+        with closing(_SavedBucket()) as lines, closing(Journal()) as journal:
             with progress("reading") as show:
                 lines.load(lines.lines_in(backup, Bucket(saved), target, show))
             with (
@@ -103,7 +97,7 @@ def _copy_bucket(
         raise click.ClickException(f"{error}. Nothing was restored: {BACKUP_REMEDY}") from error
     except (OSError, sqlite3.Error) as error:
         raise click.ClickException(f"{error}. TMPDIR needs room for the bucket; run this command again") from error
-    if can_merge and not replace:
+    if not replace:
         listed = run.differing.listed
         listed[:] = [
             (bucket, key, WRITTEN_SINCE if "--replace" in reason else reason) for bucket, key, reason in listed
@@ -180,9 +174,8 @@ def has_keys(backup: Backup, label: str) -> bool:
 class _SavedBucket(json_lines.FileSource):
     """Has the lines that an export of a saved bucket would have, and beside them what no export has."""
 
-    def __init__(self, keeps_positions: bool) -> None:
+    def __init__(self) -> None:
         super().__init__()
-        self._keeps_positions = keeps_positions
         self._sessions = MemberTable()  # It has the sessions of RW.INCR, by the key of their counter.
         self._positions = MemberTable()  # It has the position of each element of a list, by its index and its key.
 
@@ -198,7 +191,7 @@ class _SavedBucket(json_lines.FileSource):
                 yield from json_lines.key_lines(target, entry)
                 if entry.sessions:
                     self._sessions.update({key: entry.sessions})
-                if self._keeps_positions and entry.versions[0].type == "list":
+                if entry.versions[0].type == "list":
                     self._note_positions(key, record, now_ms)
 
     def _note_positions(self, key: bytes, record: bytes, now_ms: int) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import secrets
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import FIRST_EXCEPTION, Future, ThreadPoolExecutor, wait
 from contextlib import closing, nullcontext, suppress
 from functools import partial
@@ -25,10 +25,9 @@ from ringwise.admin.supervision.processes import usable_cores
 from ringwise.cli.jobs import BUSY_S, POLL_S, THREADS, TIMEOUT_S, patiently, status_line
 from ringwise.cli.times import age_text
 from ringwise.core.cluster.document import NodeId
-from ringwise.core.data.row_batch import Run
 from ringwise.core.transfer.task_notes import TaskNote, decode_notes
 from ringwise.storage.backups.reader import Unsettled
-from ringwise.storage.backups.tasks import Batch, Owners, Task, TaskRead, batches_of
+from ringwise.storage.backups.tasks import Batch, Owners, Task, TaskRead
 
 PIECE_BYTES = 1024 * 1024  # Every node accepts an argument of this size.
 TASKS_OF_A_PROCESS = 2  # With fewer, the start of a process takes longer than it saves.
@@ -48,14 +47,6 @@ class NewCluster:
         self.name = name
         self.clients = clients
         self.owners = owners
-
-    def workers_for(self, tasks: int) -> int:
-        """Returns how many tasks should run in parallel, if `tasks` of them are to be restored."""
-        return max(1, min(usable_cores(), tasks // TASKS_OF_A_PROCESS))
-
-    def batch_maker(self) -> Callable[[Iterator[Run]], Iterator[Batch | TaskRead]]:
-        """Returns the function that turns the rows of a task into batches. It can be sent to another process."""
-        return partial(batches_of, owners=self.owners)
 
     def notes(self) -> TaskNotes:
         """Asks each member for the notes of the tasks that it has finished. Returns them by member and by the name of the
@@ -127,7 +118,7 @@ class TaskRunner:
     def __init__(self, donor: BackupDonor, unsettled: Unsettled, cluster: NewCluster) -> None:
         self._donor = donor
         self._cluster = cluster
-        self._reader = AttemptReader(donor.backup, donor.files, unsettled, cluster.batch_maker())
+        self._reader = AttemptReader(donor.backup, donor.files, unsettled, cluster.owners)
         self._waiting: deque[tuple[int, Task]] = deque()
         self._done: list[Task] = []
         self._stopped = Event()
@@ -142,7 +133,7 @@ class TaskRunner:
             click.echo(f"going on: {100 * earlier_bytes // total_bytes}% was restored before", err=True)
         self._donor.expect(left)
         self._waiting.extend(enumerate(left))
-        count = self._cluster.workers_for(len(left))
+        count = max(1, min(usable_cores(), len(left) // TASKS_OF_A_PROCESS))
         began_s = time.monotonic()
         with ThreadPoolExecutor(count) as pool, status_line() as show:
             try:

@@ -40,6 +40,5 @@ def _print(ring: dict[str, Any]) -> None:
         first = f"{member['first']:,}"
         rows.append((member["node"], member["rack"] or "-", f"{member['weight']:g}", slots, share, first))
     print_table(columns, rows)
-    if "loss_chance" in ring:  # older nodes do not tell it
-        percent = f"{100 * ring['loss_chance']:.3g}%"
-        click.echo(f"chance that three failed nodes take all copies of a slot: {percent}")
+    percent = f"{100 * ring['loss_chance']:.3g}%"
+    click.echo(f"chance that three failed nodes take all copies of a slot: {percent}")

@@ -15,8 +15,7 @@ from ringwise.cli.export_import import KEYS_DIFFER, LISTED_MAX, NEEDS_ATTENTION
 from ringwise.cli.import_report import print_findings
 from ringwise.cli.jobs import TIMEOUT_S
 from ringwise.cli.output import counted, warn
-from ringwise.core.cluster.document import BucketRules, Document
-from ringwise.core.cluster.formats import Format
+from ringwise.core.cluster.document import BucketRules
 from ringwise.core.operations.load import Verdict
 from ringwise.core.undo.order import Mode, Tally
 from ringwise.server.commands.admin.buckets import described
@@ -93,12 +92,6 @@ def mode_of(replace: bool, merge: bool) -> Mode:
     if replace and merge:
         raise click.UsageError("--replace and --merge exclude each other")
     return Mode.REPLACE if replace else Mode.MERGE if merge else Mode.KEEP
-
-
-def check_mode(mode: Mode, document: Document) -> None:
-    """Raises ClickException if the cluster with this topology cannot merge, but is asked to."""
-    if mode is Mode.MERGE and not document.allows(Format.SAVED_VALUES):
-        raise click.ClickException("--merge works when all members run 0.9.0 or later. Nothing was restored")
 
 
 @contextmanager

@@ -452,8 +452,6 @@ PORT = click.IntRange(1, 65535)
     help="Accept the command DEBUG SLEEP, with which you can test the timeouts of a client.",
 )
 @click.option("--own-http-port", type=PORT, hidden=True)
-# A supervisor of 0.7.0 passes this option when it restarts a process, which may be of this version by then. It has no effect.
-@click.option("--front-port", type=PORT, hidden=True, expose_value=False)
 @click.option("--process-count", type=click.IntRange(1), hidden=True)
 @click.option("--wan-port-offset", type=PORT, hidden=True)
 @click.option("--expects-rack", is_flag=True, hidden=True)

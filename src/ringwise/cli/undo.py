@@ -15,13 +15,12 @@ from ringwise.cli.jobs import clients_of, document_at, failure_text, run_jobs
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import confirm, counted, print_json, print_result, print_table, size_text, warn
-from ringwise.cli.saved_buckets import Result, check_mode, exit_code, mode_of
+from ringwise.cli.saved_buckets import Result, exit_code, mode_of
 from ringwise.cli.undo_download import undo_by_download
 from ringwise.cli.undo_members import Members
 from ringwise.cli.undo_orders import undo_at_nodes
 from ringwise.core.cluster.bucket_rules import is_label
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
-from ringwise.core.cluster.formats import Format
 from ringwise.core.undo.order import Mode
 
 NOT_KEPT = (
@@ -78,12 +77,6 @@ def undo(
             f"--as needs --bucket, and takes a number below {NUMBERED_BUCKETS} or a name in lower case"
         )
     document = document_at(node)
-    if not document.allows(Format.KEPT_FLUSHES):
-        raise click.ClickException(
-            "no flushed data are kept until all members run 0.8.0 or later; "
-            "'ringwise restore --bucket' takes a bucket from a backup"
-        )
-    check_mode(mode, document)
     members = Members(clients_of(document, node))
     if erase:
         if not yes:
@@ -143,9 +136,7 @@ def _undo(
                 f"bucket {result.bucket}: {keys} of flush {flush.number} restored and compared{result.remarks()}"
             )
 
-    left = flush.buckets
-    if document_at(node).allows(Format.SAVED_VALUES):
-        left = undo_at_nodes(flush, document, members, target, mode, partial, node, report)
+    left = undo_at_nodes(flush, document, members, target, mode, partial, node, report)
     if left:
         undo_by_download(flush._replace(buckets=left), document, members, target, mode, partial, node, report)
     if as_json:

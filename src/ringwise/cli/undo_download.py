@@ -2,8 +2,7 @@
 
     the snapshots of the flush, fetched as those of a backup ─▶ restore_bucket.py, for each bucket
 
-That is so while a member still runs release 0.8.0 (T6), and if a member's disk lacks room for both the flush and the restored
-keys.
+That is so if a member's disk lacks room for both the flush and the restored keys.
 """
 
 from __future__ import annotations
@@ -24,13 +23,12 @@ import msgspec
 from ringwise.admin.download import Download
 from ringwise.admin.flushes import Flush, KeptBucket
 from ringwise.admin.node_client import CallError, NodeClient
-from ringwise.cli.jobs import POLL_S, TIMEOUT_S, ask_all, document_at, failure_text, run_jobs, share_progress
+from ringwise.cli.jobs import POLL_S, TIMEOUT_S, ask_all, failure_text, run_jobs, share_progress
 from ringwise.cli.output import size_text, warn
 from ringwise.cli.restore_bucket import write_bucket
 from ringwise.cli.saved_buckets import Result
 from ringwise.cli.undo_members import Members
 from ringwise.core.cluster.document import Document
-from ringwise.core.cluster.formats import Format
 from ringwise.core.undo.order import Mode
 from ringwise.runtime.files import raise_file_limit
 from ringwise.storage.backups.backup import Backup, Snapshot, snapshot_name, write_manifest
@@ -69,8 +67,7 @@ def undo_by_download(
         unfinished = [each for each in flush.buckets if each.prefix in stored or each.is_worth_undoing]
         if text := members.check(flush, document, partial):
             warn(text)
-        if document_at(node).allows(Format.SAVED_VALUES):
-            _let_members_erase(flush, members, node)
+        _let_members_erase(flush, members, node)
         for bucket in unfinished.copy():
             result = write_bucket(backup, bucket.rules_in(document), target or bucket.label, mode, node)
             report(result)

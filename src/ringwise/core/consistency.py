@@ -216,7 +216,7 @@ LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG = (
     for level in (ONE, QUORUM, STRONG)
 )
 EACH_QUORUM = Level(r=MAJORITY, w=MAJORITY, repair=False, name="each_quorum", read_scope=EACH, write_scope=EACH)
-# No other level has such a name, because `parse` shortens it. So a node of 0.8.0 runs these as `strong` and `local_strong` (T6).
+# No other level has such a name, because `parse` shortens it.
 RAISED_QUORUM, RAISED_LOCAL_QUORUM = (
     Level(MAJORITY, MAJORITY, True, f"r={name},w={name}", read_scope=scope, write_scope=scope, is_raised=True)
     for name, scope in ((STRONG.name, EVERYWHERE), (LOCAL_STRONG.name, LOCAL))

@@ -24,7 +24,6 @@ from typing import TypeVar
 from msgspec import structs
 
 from ringwise.core.cluster.document import Document, NodeId
-from ringwise.core.cluster.formats import SNAPSHOT_FORMAT
 from ringwise.core.data.keys import BucketIncarnation, is_memory_row
 from ringwise.core.errors import Refused
 from ringwise.core.keyspace.full_disks import Space
@@ -164,7 +163,7 @@ class FlushedData:
             FlushedBucket(prefix, rules.label, rules.label not in labels, before.copies(rules.n), *sizes[prefix])
             for prefix, rules in kept.items()
         ]
-        document = structs.replace(before, format=min(before.format, SNAPSHOT_FORMAT), users=[], libraries=[]).encode()
+        document = structs.replace(before, users=[], libraries=[]).encode()
         note = FlushNote(self._node, before.epoch, after.epoch, _wall_ms(), self._level, buckets, document)
         try:
             self._directory.mkdir(mode=0o700, exist_ok=True)

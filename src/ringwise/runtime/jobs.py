@@ -10,8 +10,7 @@ import math
 import secrets
 import shutil
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -24,7 +23,6 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.errors import Busy, Failure, Refused
 from ringwise.core.local.counts import total
 from ringwise.core.node import Node
-from ringwise.core.peers.backup_stages import CUT, PAUSED
 from ringwise.runtime import log
 from ringwise.runtime.flushed_data import FlushedData
 from ringwise.runtime.last_backups import read_last_backups, write_last_backups
@@ -102,7 +100,6 @@ class NodeJobs:
         self._release()
         self._hold = backup, document, asyncio.get_running_loop().call_later(HOLD_S, self._release)
         self._node.keep_records(True)
-        self._node.backup_stages.begin(backup)
         self._flushed.hurry()
 
     def await_flush(self, done: Callable[[], None], left_s: float = PAUSE_S) -> None:
@@ -120,9 +117,7 @@ class NodeJobs:
         self._node.step_pause.begin(done)
 
     def resume_steps(self, backup: str) -> None:
-        if self._pause is None or self._pause[0] != backup:
-            raise Refused(f"this node has restarted, or the snapshots have not all begun in {PAUSE_S:.0f} s: try again")
-        self._pause[1].cancel()
+        self._pause_timer(backup).cancel()
         self._pause = None
         self._enter_turn()
         self._node.step_pause.end()
@@ -134,8 +129,8 @@ class NodeJobs:
         else:
             self._when_cut.append(done)
 
-    def back_up(self, backup: str, directory: str, *, finish: bool = True) -> Job:
-        return self._start_held(backup, partial(self._back_up, backup, Path(directory), finish))
+    def back_up(self, backup: str, directory: str) -> Job:
+        return self._start_held(backup, partial(self._back_up, backup, Path(directory)))
 
     def stage(self, backup: str) -> Job:
         return self._start_held(backup, partial(self._stage, backup))
@@ -225,8 +220,7 @@ class NodeJobs:
         self._tell_cut()
 
     def _tell_cut(self) -> None:
-        """Tells the other members and the waiting commands that this node's snapshot gets no more writes, or is going to fail."""
-        self._node.backup_stages.reach(CUT)
+        """Tells the waiting commands that this node's snapshot gets no more writes, or is going to fail."""
         while self._when_cut:
             self._enter_turn()
             self._when_cut.pop()()
@@ -236,6 +230,12 @@ class NodeJobs:
         if self._hold is None or self._hold[0] != backup:
             raise Refused(f"this node has restarted, has waited {HOLD_S:.0f} s, or has begun another backup: try again")
         return self._hold[1:]
+
+    def _pause_timer(self, backup: str) -> asyncio.TimerHandle:
+        """Returns the timer that ends the pause of the steps for a backup. Raises Refused if that pause has ended."""
+        if self._pause is None or self._pause[0] != backup:
+            raise Refused(f"this node has restarted, or the snapshots have not all begun in {PAUSE_S:.0f} s: try again")
+        return self._pause[1]
 
     def _start_held(self, backup: str, work: Callable[[Document, Job], Awaitable[None]]) -> Job:
         document, timer = self._held(backup)
@@ -263,7 +263,7 @@ class NodeJobs:
         self._task = asyncio.create_task(run())
         return job
 
-    async def _back_up(self, backup: str, directory: Path, finish: bool, document: Document, job: Job) -> None:
+    async def _back_up(self, backup: str, directory: Path, document: Document, job: Job) -> None:
         node = self._node
         try:
             begin = partial(begin_snapshot, directory, backup, node.name, node.id, self._data_dir)
@@ -284,8 +284,6 @@ class NodeJobs:
         records = await self._describe_snapshot(backup, document, snapshot, job)
         size, new = await self._run(partial(make_durable, snapshot, previous))
         self._is_verified = True
-        if finish:
-            await self._finish(snapshot)
         job.result = {"records": records, "bytes": size, "new_bytes": new}
 
     async def _stage(self, backup: str, document: Document, job: Job) -> None:
@@ -350,48 +348,15 @@ class NodeJobs:
         snapshot, _ = await self._run(partial(begin_snapshot, self._outgoing, backup, self._node.name, self._node.id))
         return snapshot, await self._take_snapshot(backup, document, snapshot, None)
 
-    @asynccontextmanager
-    async def _paused(self, backup: str) -> AsyncIterator[None]:
-        """Keeps the steps on groups paused within the block, until all members have cut their snapshots. Raises Refused.
-
-        Usually the command has paused them, and this does nothing. For the command of an earlier release, the members agree
-        on the pause.
-        """
-        if self._pause is not None and self._pause[0] == backup:
-            yield
-            return
-
-        async def resume() -> None:
-            await self._await_stage(CUT)
-            self.resume_steps(backup)
-
-        self._enter_turn()
-        self.pause_steps(backup, partial(self._node.backup_stages.reach, PAUSED))
-        await self._await_stage(PAUSED)
-        resuming = asyncio.create_task(resume())  # the snapshot takes longer than its cut
-        try:
-            yield
-        finally:
-            self._release()
-            await resuming
-
-    async def _await_stage(self, stage: int) -> None:
-        while self._pause is not None:
-            self._enter_turn()
-            if self._node.backup_stages.poll(stage):
-                return
-            await asyncio.sleep(POLL_S)
-        raise Refused(f"the snapshots have not all begun in {PAUSE_S:.0f} s: try again")
-
     async def _take_snapshot(self, backup: str, document: Document, snapshot: Path, previous: Path | None) -> Document:
         """Takes a snapshot of the engines, and returns the topology document for its manifest.
 
-        That document knows of every flushed bucket whose rows the snapshot may lack. Raises Refused if the layout has changed
-        meanwhile.
+        That document knows of every flushed bucket whose rows the snapshot may lack. Raises Refused if the steps are not
+        paused, or if the layout has changed meanwhile.
         """
-        async with self._paused(backup):
-            self._store.when_cut.append(partial(asyncio.get_running_loop().call_soon, self._tell_cut))
-            finish = await self._run(partial(self._engine.begin_snapshot, snapshot, previous), after_flush=True)
+        self._pause_timer(backup)
+        self._store.when_cut.append(partial(asyncio.get_running_loop().call_soon, self._tell_cut))
+        finish = await self._run(partial(self._engine.begin_snapshot, snapshot, previous), after_flush=True)
         self._release()
         present = document_of(self._node)
         if layout_of(present) != layout_of(document):

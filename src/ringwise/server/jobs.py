@@ -77,9 +77,9 @@ class Jobs(Protocol):
     def await_cut(self, done: Callable[[], None]) -> None:
         """Calls `done` when the snapshot that was just begun takes no more writes. If steps are not paused, it need not wait."""
 
-    def back_up(self, backup: str, directory: str, *, finish: bool = True) -> Job:
-        """Starts a job that saves a snapshot into the directory and verifies it. With `finish`, the snapshot counts as a
-        backup at once, and otherwise only after `end_backup`. Raises Refused if the backup's hold on records has ended.
+    def back_up(self, backup: str, directory: str) -> Job:
+        """Starts a job that saves a snapshot into the directory and verifies it. The snapshot counts as a backup only after
+        `end_backup`. Raises Refused if the backup's hold on records has ended. The job fails unless the steps are paused.
         """
 
     def stage(self, backup: str) -> Job:

@@ -141,7 +141,7 @@ def test_a_backup_that_cannot_be_trusted_fails(tmp_path: Path, monkeypatch: pyte
     with running(tmp_path, 1) as cluster, connect(cluster.port) as client:
         at = "--port", cluster.port
         with pytest.raises(redis.ResponseError, match="has restarted"):
-            client.execute_command("RW.BACKUP", "SNAPSHOT", NAME, str(backups))
+            client.execute_command("RW.BACKUP", "PREPARE", NAME, str(backups))
         make = module._make_snapshots
         with monkeypatch.context() as patch:
             add_slots = functools.partial(client.execute_command, "RW.BUCKET CREATE queues GROUPED yes")
@@ -212,13 +212,19 @@ def test_which_of_two_backups_is_restored(tmp_path, newest, partial, is_chosen):
 def test_the_hold_lasts_until_the_snapshot_has_ended(tmp_path: Path) -> None:
     node, store = Mock(id=bytes(6)), Mock()
     node.name = "n1"
-    for name in ("data", "backups"):
+    for name in ("data", "backups", "elsewhere"):
         (tmp_path / name).mkdir()
 
     async def scene() -> None:
         worker = ThreadWorker(asyncio.get_running_loop(), Mock(), Mock())
         jobs = NodeJobs(node, store, Mock(), tmp_path / "data", worker, Mock(), Mock())
         jobs.hold(NAME, Mock())
+        unpaused = jobs.back_up(NAME, str(tmp_path / "elsewhere"))
+        while unpaused.running:
+            await asyncio.sleep(0)
+        assert "have not all begun" in unpaused.error and not store.checkpoint.called
+        jobs.hold(NAME, Mock())
+        jobs.pause_steps(NAME, Mock())
         job = jobs.back_up(NAME, str(tmp_path / "backups"))
         while job.running and not store.checkpoint.called:
             await asyncio.sleep(0)

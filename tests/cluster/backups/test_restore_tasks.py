@@ -5,7 +5,6 @@ import shutil
 import tarfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from functools import partial
 from importlib import import_module
 from threading import Barrier
 
@@ -17,7 +16,6 @@ from tests.cluster.backup_commands import ringwise, running
 from ringwise.admin.incremental import IncrementalUpload, Summary
 from ringwise.admin.object_store import ObjectStore
 from ringwise.cli import cli, restore_tasks
-from ringwise.cli.older_restores import OlderCluster
 from ringwise.cli.restore_tasks import NewCluster, progress_text
 from ringwise.storage.backups import tasks
 from ringwise.storage.backups.backup import snapshots_in
@@ -192,13 +190,6 @@ def test_commands_that_finish_together_all_succeed(source, tmp_path, monkeypatch
     with running(tmp_path, 2) as new, ThreadPoolExecutor() as pool:
         assert list(pool.map(restore, ["1/2", "2/2"])) == [0, 0]
         assert "hash tree equals" in capsys.readouterr().out
-        expect_whole(new)
-
-
-def test_the_batches_of_earlier_releases_restore_the_same(source, tmp_path, monkeypatch):
-    monkeypatch.setattr(import_module("ringwise.cli.restore"), "NewCluster", partial(OlderCluster, takes_chunks=True))
-    with running(tmp_path, 1) as new:
-        ringwise("restore", source / "backups", "--port", new.port)
         expect_whole(new)
 
 

@@ -3,8 +3,6 @@
 import json
 import re
 import shlex
-import subprocess
-import tarfile
 import time
 from datetime import UTC, datetime
 from pathlib import Path
@@ -13,11 +11,10 @@ from urllib.request import urlopen
 
 import pytest
 from checks.durability.backup import connect
-from checks.upgrades.releases import SEVENTH, check_out
 from harness.s3_server import WEED
 from tests.admin.mock_s3 import mock_s3
 from tests.cluster.backup_commands import ringwise, running
-from tests.cluster.conftest import RINGWISE, run_program
+from tests.cluster.conftest import run_program
 
 from ringwise.admin.download import Download
 from ringwise.admin.node_client import UnreachableError
@@ -152,37 +149,6 @@ def test_the_schedule_goes_on_while_a_machine_is_dead(cluster, tmp_path, monkeyp
     cluster.kill(3)
     cluster.start_again(3)
     assert times() == saturday
-
-
-@pytest.mark.long
-def test_the_commands_of_both_releases_write_the_same_archives_and_share_a_prefix(s3, source, tmp_path):
-    behind, place, at = check_out(SEVENTH, tmp_path / "old"), place_of("archives", tmp_path), ("--port", source.port)
-
-    def old(*words):
-        return subprocess.run([*behind, RINGWISE, *map(str, words)], check=True, capture_output=True, text=True).stdout
-
-    def parts_of(key):
-        with tarfile.open(fileobj=s3.get_object(Bucket="vault", Key=key)["Body"], mode="r|") as archive:
-            return {re.sub(r"\d+", "", each.name) for each in archive}
-
-    with connect(source.port, 5) as client:
-        client.set("k", "first")
-        old("backup", place, *at)
-        client.set("k", "second")
-        ringwise("backup", place, *at)
-        keys = [each["Key"] for each in s3.list_objects_v2(Bucket="vault", Prefix=tmp_path.name)["Contents"]]
-        assert [bool(re.search(r"/\d{8}-\d{6}\.\d{3}\.tar$", key)) for key in keys] == [True, True]
-        assert parts_of(keys[0]) == parts_of(keys[1])
-        first, _ = listed(place)
-        assert first["state"] == "complete" and first["ended"]
-        ringwise("restore", first["backup"], "--bucket", 5, "--replace", *at)
-        assert client.get("k") == b"first"
-        assert saved("backup", place, "--incremental", "--keep", 2, *at)["removed"] == [first["name"]]
-        client.set("k", "third")
-        old("backup", place, "--keep", 1, *at)
-        incremental, _ = listed(place)
-        ringwise("restore", incremental["backup"], "--bucket", 5, "--replace", *at)
-        assert client.get("k") == b"first"
 
 
 @pytest.mark.parametrize(

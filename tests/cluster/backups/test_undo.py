@@ -17,7 +17,6 @@ from harness.trials import Trial
 from tests.cluster.conftest import RINGWISE, until
 
 from ringwise.cli import cli
-from ringwise.core.cluster.formats import FORMAT, Format
 from ringwise.runtime.flushed_data import MARGIN_BYTES
 from ringwise.storage.backups.backup import Backup, Snapshot, snapshots_in
 
@@ -149,8 +148,8 @@ def test_an_undo_stops_for_a_member_that_dies_and_its_flush_stays_until_it_is_fi
     assert call(cluster.port, "MGET", "key:0", "key:2999") == [None, value_of(2_999)]
 
 
-def test_the_download_for_older_members_never_destroys_the_last_copy(cluster, tmp_path, monkeypatch):
-    monkeypatch.setattr("ringwise.cli.undo.Format", Mock(KEPT_FLUSHES=Format.KEPT_FLUSHES, SAVED_VALUES=FORMAT + 1))
+def test_the_download_never_destroys_the_last_copy(cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr("ringwise.cli.undo.undo_at_nodes", lambda flush, *_: flush.buckets)  # as on a full disk
 
     def ask(*words):
         return patiently(lambda: call(cluster.port, *words))

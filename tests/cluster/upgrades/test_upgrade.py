@@ -24,6 +24,7 @@ from checks.upgrades.releases import (
     FIFTH,
     FIRST,
     FOURTH,
+    NINTH,
     PASSWORD,
     RELEASES,
     ROOT,
@@ -66,6 +67,7 @@ from ringwise.storage.disk import OsDisk
 from ringwise.storage.disk_mark_file import DiskMarkFile
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.log.commitlog import read_log, segments_of
+from ringwise.storage.memtable.dropped_rows import DroppedRows
 
 # Linearizable keys need only a majority (R7), and a hint of a `memory` bucket may evict the old copy instead (S7).
 # A condition makes a key linearizable, except in the buckets whose conditions are ordered. KEYS lists such keys, too.
@@ -80,10 +82,7 @@ FORMS = {
     SECOND: LATER_FORMS,
     THIRD: LATER_FORMS,
     FOURTH: LATER_FORMS | {record.PAGED, record.PATCH},
-    FIFTH: FIRST_FORMS | {record.SUPPLEMENT, record.PAGED, record.PATCH},
-    SIXTH: FIRST_FORMS | {record.SUPPLEMENT, record.PAGED, record.PATCH},
-    SEVENTH: FIRST_FORMS | {record.SUPPLEMENT, record.PAGED, record.PATCH},
-    EIGHTH: FIRST_FORMS | {record.SUPPLEMENT, record.PAGED, record.PATCH},
+    **dict.fromkeys(RELEASES[RELEASES.index(FIFTH) :], FIRST_FORMS | {record.SUPPLEMENT, record.PAGED, record.PATCH}),
 }
 
 
@@ -181,7 +180,7 @@ def test_e221639d_has_left_bulk_parts_with_and_without_a_decision(tmp_path):
     assert stored_transfers(tmp_path, intents) == ["bulk-half-stored"]
 
 
-@pytest.mark.parametrize("release", [SEVENTH, EIGHTH])
+@pytest.mark.parametrize("release", RELEASES[RELEASES.index(SEVENTH) :])
 def test_a_release_has_left_joint_votes_with_and_without_a_decision(release, tmp_path):
     balances = unpack(release, tmp_path)["balances"]
     logged = {row_key: written for _, row_key, written in unflushed(tmp_path / "n3", with_removals=True)}
@@ -195,7 +194,7 @@ def test_a_release_has_left_joint_votes_with_and_without_a_decision(release, tmp
     assert stored_transfers(tmp_path, intents) == ["bulk-half-stored"]
 
 
-@pytest.mark.parametrize("release", [SEVENTH, EIGHTH])
+@pytest.mark.parametrize("release", RELEASES[RELEASES.index(SEVENTH) :])
 def test_a_release_has_left_remainders_of_which_one_hides_an_older_value(release, tmp_path):
     unpack(release, tmp_path)
     value, whole, last = fixtures.EXPIRED_VALUE.encode(), set(), {}
@@ -344,7 +343,20 @@ def test_an_incremental_backup_of_the_version_before_is_restored(release, tmp_pa
 
 
 @pytest.mark.long
-def test_both_commands_undo_a_flush_during_and_after_the_upgrade(earlier, tmp_path):
+def test_an_archive_without_metadata_is_restored_from_s3(tmp_path):
+    saved = unpack(SEVENTH, tmp_path)["saved"]
+    with tarfile.open(tmp_path / "backup.tar") as archive:
+        name = archive.getnames()[0].partition("/")[0]
+    with mock_s3() as s3, running(tmp_path, 1) as cluster:
+        s3.put_object(Bucket="vault", Key=f"archives/{name}.tar", Body=(tmp_path / "backup.tar").read_bytes())
+        (listed,) = json.loads(ringwise("backups", "s3://vault/archives", "--json"))["backups"]
+        assert listed["state"] == "complete" and listed["ended"]
+        ringwise("restore", "s3://vault/archives", "--port", cluster.port)
+        assert differences(cluster.port, saved) == []
+
+
+@pytest.mark.long
+def test_both_commands_undo_a_flush_during_the_upgrade_and_the_older_one_is_refused_afterwards(earlier, tmp_path):
     _, last = earlier
 
     def undo(version, *words):
@@ -369,12 +381,54 @@ def test_both_commands_undo_a_flush_during_and_after_the_upgrade(earlier, tmp_pa
         upgrade(nodes[0])
         flush_and_undo(())
         flush_and_undo(last)
-        assert "--merge works when all members" in undo((), "--merge").stderr
         for node in nodes[1:]:
             upgrade(node)
-        flush_and_undo(last)
-        assert document_at(NodeClient("127.0.0.1", nodes[0].port, Credentials())).format > FORMAT_BEFORE
+        asked = NodeClient("127.0.0.1", nodes[0].port, Credentials())
+        until(lambda: document_at(asked).format > FORMAT_BEFORE, "the upgrade to end")
+        assert "use a newer ringwise" in undo(last).stderr
         flush_and_undo(())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", RELEASES[RELEASES.index(NINTH) :])
+def test_an_interrupted_restore_of_the_version_before_goes_on(release, stack, tmp_path):
+    saved = unpack(release, tmp_path)["saved"]
+    node = fixtures.nodes_in(stack, tmp_path / fixtures.RESTORING, free_base(fixtures.NODES), "--expect=1")[0]
+    fixtures.start([node])
+    assert "was restored before" in ringwise("restore", tmp_path / "backups", "--port", node.port)
+    assert saved[f"{fixtures.MERGED_BUCKET} GET counter"] == "42"
+    assert differences(node.port, saved) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", RELEASES[RELEASES.index(NINTH) :])
+def test_a_resize_of_the_version_before_ends_and_its_hidden_slots_are_purged(release, stack, tmp_path):
+    def hidden_slots():
+        with closing(Engines(nodes[0].data, read_only=True)) as engine:
+            return DroppedRows(engine).slots
+
+    answers = unpack(release, tmp_path)[fixtures.RESIZED]
+    nodes = fixtures.nodes_in(stack, tmp_path / fixtures.RESIZED, free_base(fixtures.NODES), "--expect=3")
+    assert any(hidden_slots())
+    fixtures.start(nodes)
+    keys = sum(len(each) for each in run(nodes[0].port, [f"{bucket} KEYS *" for bucket in DISK_BUCKETS]).values())
+    until(lambda: sum(info(node)["stored_keys"] for node in nodes) == 3 * keys, "only owners to have the keys")
+    assert differences(nodes[0].port, answers, "all") == []
+    for node in nodes:
+        assert differences(node.port, answers, "one") == []
+    nodes[0].stop()
+    assert not hidden_slots()
+    ringwise("check", nodes[0].data)
+
+
+@pytest.mark.long
+def test_the_command_sends_nothing_to_a_node_of_an_older_release(earlier, tmp_path):
+    with ExitStack() as stack:
+        (node,) = servers.serve(stack, tmp_path / "data", behind=earlier[0], count=1)
+        for words in (["status"], ["put", "key", "value"], ["backup", tmp_path / "backups"]):
+            told = ringwise(*words, "--port", node.port, code=1)
+            assert f"runs release {VERSIONS[TOO_OLD]}, and this command needs {RELEASE_BEFORE} or later" in told
+        assert differences(node.port, {"0 EXISTS key": 0}) == []
 
 
 def lineage_in(directory):

@@ -95,7 +95,6 @@ def test_a_bundle_survives_an_earlier_deletion_on_the_other_side():
 
 @pytest.mark.parametrize(("raised", "strict"), [(RAISED_QUORUM, STRONG), (RAISED_LOCAL_QUORUM, LOCAL_STRONG)])
 def test_only_a_peer_can_name_a_raised_level(raised, strict):
-    """A node of 0.8.0 parses the name as a client's."""
     assert level_named(raised.name.encode()) is raised
     assert Level.parse(raised.name.encode()) is strict
     assert raised.code != strict.code

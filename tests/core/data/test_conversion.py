@@ -11,7 +11,7 @@ from ringwise.core.data.merging import conversion, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.linearizable import needs_conversion
 from ringwise.core.data.merging.register import Register
-from ringwise.core.data.merging.validation import check_record, fits_collection
+from ringwise.core.data.merging.validation import check_record
 from ringwise.core.data.record import Indexed, encoded, is_intact, state_of
 from ringwise.core.data.strings.large_string import PAGED_FROM_BYTES
 from ringwise.core.errors import RecordDamaged
@@ -158,7 +158,6 @@ def test_a_restore_checks_all_parts_of_a_register_and_finds_its_greatest_stamp()
     for record in (*cut, ACCEPTED[:20] + b"x" + ACCEPTED[21:], register(FAST, FAST, NEW, OLD[:-1] + b"x")):
         with pytest.raises(RecordDamaged):
             check_record(record)
-    assert [*map(fits_collection, (OLD, ACCEPTED, TENTATIVE))] == [True, True, False]
 
 
 def test_a_logged_change_may_bring_only_ballots():

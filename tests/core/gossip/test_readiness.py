@@ -3,7 +3,6 @@
 from dataclasses import replace
 from types import SimpleNamespace
 
-import msgspec
 import pytest
 from tests.core.cluster.hosts import on_hosts
 from tests.core.growing import add
@@ -13,7 +12,6 @@ from tests.core.replacing import FAST, lose, write
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.gossip.readiness import SETTLED
-from ringwise.core.peers.messages import ReadyProbe, Standing
 from ringwise.sim.small_ring import small_ring
 
 
@@ -231,14 +229,6 @@ def test_a_healthy_cluster_sends_no_probes(world):
         node.ready_probes.receive = lambda _, probe: sent.append(probe)
     world.run(1_000)
     assert not sent
-
-
-def test_the_last_release_can_read_an_answer():
-    class Released(msgspec.Struct, array_like=True, tag=51):
-        ready: bool | None = None
-
-    answer = msgspec.msgpack.encode(ReadyProbe(True, Standing(0, 1, 2, [b"n"])))
-    assert msgspec.msgpack.decode(answer, type=Released).ready
 
 
 @pytest.mark.parametrize(("expected", "reports"), [(3, 2), (4, 0)])

@@ -8,9 +8,7 @@ from tests.core.nodes import Cluster
 from tests.core.rebalancing.moves import KEY, NEW, OLD, SLOT, Moves
 from tests.core.replacing import FAST, LIVE, write
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import SLOTS
-from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import ALL
 from ringwise.core.handoff import hints
 from ringwise.core.peers import messages
@@ -216,11 +214,6 @@ def test_a_node_is_not_quiescent_before_the_drop_of_its_last_run_has_ended():
     assert not cluster.c.surplus_copies.is_quiescent
     cluster.c.store.is_dropping = False
     cluster.until(cluster.is_quiescent)
-
-
-def test_a_cluster_with_an_earlier_release_deletes_key_by_key(monkeypatch):
-    monkeypatch.setattr(Topology, "allows", lambda _, feature: feature < Format.SLOT_DROPS)
-    assert Handover().ends_with(dropped_slots=0)
 
 
 def test_the_donors_of_a_join_drop_every_slot():

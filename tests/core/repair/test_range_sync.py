@@ -6,7 +6,6 @@ import pytest
 from tests.core.nodes import Cluster
 from tests.core.replacing import LIVE
 
-from ringwise.core.cluster.formats import FORMAT_BEFORE
 from ringwise.core.cluster.ring import slot_of, slot_of_row
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.keys import POSITION_BITS
@@ -235,14 +234,6 @@ def test_a_large_leaf_that_the_peers_cannot_read_is_reported(monkeypatch, troubl
             store.part_hashes = lambda *_: False
     outage.run_round()
     assert list(outage.repair.report.left_out.values()) == [{SLOT}] * 2
-
-
-def test_nobody_is_asked_about_parts_under_the_format_before(monkeypatch):
-    outage = LargeLeaf(monkeypatch)
-    outage.write(LEAF[:1])
-    outage.cluster.nodes[2].topology.format = FORMAT_BEFORE
-    outage.run_round()
-    assert outage.is_equal() and not outage.hashed
 
 
 @pytest.mark.parametrize(

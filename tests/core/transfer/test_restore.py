@@ -211,11 +211,6 @@ def load(cluster: Cluster, *rows: tuple[bytes, bytes]) -> Failure | None:
     return send(cluster, batch_of(*rows))
 
 
-def load_as_0_8_0(cluster: Cluster, *rows: tuple[bytes, bytes]) -> Failure | None:
-    batch = msgspec.msgpack.encode(rows)
-    return answer_to(cluster, partial(cluster.nodes[0].older_restore.load, "b", 0, len(batch), batch))
-
-
 def test_a_stream_takes_no_batch_that_is_damaged_misplaced_or_out_of_turn() -> None:
     cluster = restoring()
     batch = batch_of((ROW, OLD))
@@ -248,8 +243,7 @@ def test_nothing_else_changes_the_cluster_until_the_restore_ends() -> None:
     assert "only while" in str(load(cluster, (ROW, OLD)))
 
 
-@pytest.mark.parametrize("load", [load, load_as_0_8_0])
-def test_a_batch_with_a_malformed_row_is_refused_as_a_whole(load: Callable[..., Failure | None]) -> None:
+def test_a_batch_with_a_malformed_row_is_refused_as_a_whole() -> None:
     cluster = restoring()
     versions_of_types = [
         ("\0c", bytes(9) + b"no number"),

@@ -13,9 +13,8 @@ from tests.server.racing import encoded, parsed
 
 from ringwise.client import commands
 from ringwise.core.cluster.document_changes import first_document, form, join
-from ringwise.core.cluster.formats import FORMAT, FORMAT_BEFORE
 from ringwise.core.cluster.ring import SLOTS, slot_of
-from ringwise.core.keyspace.named_slots import LISTED_MS, SAVE_AGAIN_MS, NamedSlots
+from ringwise.core.keyspace.named_slots import LISTED_MS, SAVE_AGAIN_MS
 from ringwise.server.connection.cluster_session import ClusterSession
 from ringwise.server.connection.redirects import CONNECTION_PAUSE_MS
 from ringwise.server.connection.session import Session
@@ -32,12 +31,12 @@ def member(number):
 class Site(Cluster):
     """Members with cluster ports and keys. Each keeps its file of slots across restarts."""
 
-    def __init__(self, count, document_format=FORMAT):
+    def __init__(self, count):
         document = first_document(b"c" * 16, member(0))
         for number in range(1, count):
             document = join(document, member(number))
         self.files, self.warnings = {}, []
-        LockstepCluster.__init__(self, structs.replace(form(document), format=document_format), FAST)
+        LockstepCluster.__init__(self, form(document), FAST)
         self.pass_time(10)
         self.ask(self.connection(7379), ";".join(f"SET {key} v" for key in KEYS))
 
@@ -124,7 +123,7 @@ def test_a_stable_cluster_lists_each_key_once_at_its_primary(count):
 
 @pytest.mark.parametrize(("prefix", "level"), [("", None), ("key:", None), ("", "quorum")])
 def test_the_python_client_gets_all_keys_from_each_cluster_port_without_a_greeting(prefix, level):
-    """Any connection of its pool may bring a SCAN as its first command, also in release 0.8.0."""
+    """Any connection of its pool may bring a SCAN as its first command."""
     site = Site(3)
     line = " ".join(parsed(commands.scan(0, prefix, 1000, level).wire)[0])
     for port in set(site.map_of(0)):
@@ -251,31 +250,6 @@ def test_a_new_node_at_the_address_of_a_lost_one_lists_its_slots():
     site.ask_to_join(site.start_empty(3, lost.member), site.nodes[0])
     assert site.nodes[3].id in site.nodes[3].topology.bootstrapping
     assert site.by_slot(ports) == KEYS
-
-
-def test_the_oldest_member_lists_all_keys_until_a_day_after_the_upgrade():
-    """A member of the release before lists nothing while an older one is up, and tells nobody of its maps."""
-    site = Site(4, FORMAT_BEFORE)
-    ports = site.map_of(2)
-    assert site.nodes[0].topology.format == FORMAT_BEFORE
-    assert sorted(site.scan(site.connection(10379))) == site.by_slot(ports) == KEYS
-    for node in site.nodes:
-        node.topology.formats.update(dict.fromkeys(site.by_id, FORMAT))
-    site.nodes[0].paxos.propose(lambda newest: newest.successor(format=FORMAT), lambda _: None, site.now_ms)
-    site.pass_time(10)
-    site.pass_time(10)
-    assert sorted(site.scan(site.connection(10379))) == KEYS
-    site.skip(LISTED_MS)
-    assert site.added_up(ports) == KEYS
-
-
-def test_no_member_of_the_release_before_is_told_of_a_map(monkeypatch):
-    told = []
-    monkeypatch.setattr(NamedSlots, "receive", lambda *arguments: told.append(arguments))
-    Site(3, FORMAT_BEFORE).map_of(0)
-    assert not told
-    Site(3).map_of(0)
-    assert len(told) == 2
 
 
 def test_a_node_whose_file_is_damaged_warns_and_lists_all_keys():

@@ -9,8 +9,6 @@ import pytest
 from tests.server.fake import Connection
 from tests.server.racing import Grouped, says
 
-from ringwise.core.cluster.formats import Format
-from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consensus.agreement import Agreement
 from ringwise.core.data.collections import amending, building, collection_sync, tree
@@ -386,7 +384,7 @@ def test_a_collection_that_is_renamed_to_and_fro_among_writes_equals_one_that_st
     cluster.until(lambda: not any(node.copying.local._copies for node in cluster.nodes))
 
 
-@pytest.mark.parametrize("reason", ["an owner lacks the copy", "a node of 0.8.0", "a new source", "another type"])
+@pytest.mark.parametrize("reason", ["an owner lacks the copy", "a new source", "another type"])
 def test_a_copy_that_cannot_be_amended_is_built_anew(reason, monkeypatch):
     cluster, builds = Copies("tagged", 3), counted(monkeypatch, copying, "build")
     cluster.ask(BOARD)
@@ -394,8 +392,6 @@ def test_a_copy_that_cannot_be_amended_is_built_anew(reason, monkeypatch):
     cluster.wait(50)
     if reason == "an owner lacks the copy":
         cluster.nodes[0].copying.local._copies.clear()
-    elif reason == "a node of 0.8.0":
-        monkeypatch.setattr(Topology, "allows", lambda _topology, feature: feature < Format.AMENDED_COPIES)
     elif reason == "a new source":
         cluster.ask(f"DEL $a;ZADD $a {words('{score} n{n}')}")
     else:

@@ -29,7 +29,7 @@ class Observation:
     down: list[str]  # members that do not answer, or that gossip does not call alive
     datacenters: dict[str, str]  # the data centre of each member
     usage: dict[str, Resources]  # the load of each member that has answered twice in a row
-    racks: dict[str, str] = field(default_factory=dict)  # the rack of each member; a node of 0.7.0 tells none
+    racks: dict[str, str] = field(default_factory=dict)  # the rack of each member
     machines: dict[str, str] = field(default_factory=dict)  # the machine of each member
     heal_after_s: int = 0  # It is 0 if healing is off.
 
@@ -75,9 +75,9 @@ class Observer:
             down=sorted({*members} - alive),
             datacenters={member["node"]: member.get("datacenter", UNNAMED) for member in topology["members"]},
             usage={name: each for name, each in usage.items() if each is not None},
-            racks={member["node"]: member.get("rack", "") for member in topology["members"]},
+            racks={member["node"]: member["rack"] for member in topology["members"]},
             machines={member["node"]: member.get("machine", "") for member in topology["members"]},
-            heal_after_s=topology.get("heal_after_s", 0),
+            heal_after_s=topology["heal_after_s"],
         )
 
     def _find_members(self) -> Info:

@@ -11,7 +11,6 @@ from typing import Any
 
 from ringwise.admin.bucket_defaults import UNCHANGED
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, Credentials, NodeClient, NodeError
-from ringwise.admin.older_nodes import lacks_arguments, lacks_command
 from ringwise.admin.transfer import replacement
 from ringwise.admin.transfer.entry import (
     COLLECTIONS,
@@ -26,7 +25,7 @@ from ringwise.admin.transfer.entry import (
     Version,
     Words,
 )
-from ringwise.admin.transfer.members import PAGE_MEMBERS, fits_one_record
+from ringwise.admin.transfer.members import fits_one_record
 from ringwise.admin.transfer.replacement import Plan, stem_of, temporary_name
 from ringwise.client import Client, commands
 from ringwise.client.errors import (
@@ -56,7 +55,6 @@ READ_AT_ONCE: dict[str, Words] = {
 ONE_COPY = ("one", "local_one")  # the levels that read a single copy
 NEEDS_MAJORITY = f"a linearizable key, such as one made by SET NX, needs a majority of its owners: {START_MEMBERS}"
 EXPORT_ONE = "'ringwise export --level one' saves what the members that are up have"
-NOT_UPGRADED = "until all members are upgraded, siblings arrive one by one, and a concurrent write may be overwritten"
 
 
 class Cluster:
@@ -163,12 +161,9 @@ class BucketClient(Client):
         self.label: str = description["bucket"]
         self.incarnation = _incarnation_in(description)
         self.unagreed = 0  # linearizable keys that were read from one copy
-        self._knows_cursors = True  # RW.DUMP of release 0.4.0 does not (T6)
-        self._has_ttl = bool(description["ttl"])
         self._warn = warn
         self._takes_copies = takes_copies
         self._key_bytes_max = key_bytes_max
-        self._can_load = True  # release 0.5.0 cannot (T6)
         self._room_due_s = 0.0  # until then, the bucket may be full only because of temporary keys
 
     def pages(self) -> Iterator[list[bytes]]:
@@ -209,18 +204,11 @@ class BucketClient(Client):
         dumps = [(b"RW.DUMP", reply) for reply in replies]
         failed = [at for at, reply in enumerate(replies) if isinstance(reply, QuorumNotReached)]
         for at, reply in zip(failed, self._dump(b"RW.DUMPCOPY", [keys[at] for at in failed], b""), strict=True):
-            if isinstance(reply, InvalidRequest) and lacks_command(str(reply)):  # T6
-                raise TransferError(f"bucket {self.label}: {_cause(replies[at])}; {NEEDS_MAJORITY}")
             dumps[at] = b"RW.DUMPCOPY", reply
         return dumps
 
     def _dump(self, command: bytes, keys: list[bytes], cursor: bytes, *, waits_for_quorum: bool = True) -> list[Any]:
-        if self._knows_cursors:
-            replies = self._ask([(command, key, cursor) for key in keys], waits_for_quorum=waits_for_quorum)
-            if not any(isinstance(each, InvalidRequest) and lacks_arguments(str(each)) for each in replies):
-                return replies
-            self._knows_cursors = False
-        return self._ask([(command, key) for key in keys], waits_for_quorum=waits_for_quorum)
+        return self._ask([(command, key, cursor) for key in keys], waits_for_quorum=waits_for_quorum)
 
     def _entry(self, key: bytes, command: bytes, context: bytes, *dumped: list[Any]) -> Entry | None:
         """Builds the entry of a key from the first reply to its dump, and fetches any further pages of a collection.
@@ -233,15 +221,14 @@ class BucketClient(Client):
                 kind := type_name.decode(), value, expiry_ms, content_type.decode(), flags
             )
             if kind in COLLECTIONS:
-                found = self._scanned(key, kind) if value is None else self._paged(key, kind, command, value, *paging)
-                version = found.version(expiry_ms)
+                version = self._paged(key, kind, command, value, *paging).version(expiry_ms)
             if version is None:
                 return None
             versions.append(version)
         return Entry(key, versions, context)
 
     def _paged(
-        self, key: bytes, kind: str, command: bytes, page: list[bytes], cursor: bytes = b"", expiries_ms: Any = ()
+        self, key: bytes, kind: str, command: bytes, page: list[bytes], cursor: bytes, expiries_ms: Any
     ) -> Collector:
         """Collects a collection from its first `page`, and from the further pages that `cursor` leads to. The result is empty
         if the key loses its type.
@@ -262,21 +249,14 @@ class BucketClient(Client):
                 case _:
                     return Collector(kind)
         may_have_moved = has_changed and kind in READ_AT_ONCE and command == b"RW.DUMP"
-        return self._scanned(key, kind) if may_have_moved and fits_one_record(found.members) else found
+        return self._read_at_once(key, kind) if may_have_moved and fits_one_record(found.members) else found
 
-    def _scanned(self, key: bytes, kind: str) -> Collector:
-        """Collects a collection with commands that every release has, such as HSCAN or LRANGE. The result is empty if the key
-        has another type by now.
-        """
+    def _read_at_once(self, key: bytes, kind: str) -> Collector:
+        """Collects a list or a stream with one request. The result is empty if the key has another type by now."""
         found = Collector(kind)
-        cursor = b""
-        while cursor != b"0":
-            words = READ_AT_ONCE.get(kind, (cursor or b"0", b"COUNT", b"%d" % PAGE_MEMBERS))
-            (reply,) = self._ask([(COLLECTIONS[kind].scan, key, *words)])
-            if isinstance(reply, InvalidRequest) and str(reply).startswith("WRONGTYPE"):
-                return Collector(kind)
-            cursor, page = (b"0", self._checked(reply)) if kind in READ_AT_ONCE else self._checked(reply)
-            found.add(page)
+        (reply,) = self._ask([(COLLECTIONS[kind].scan, key, *READ_AT_ONCE[kind])])
+        if not (isinstance(reply, InvalidRequest) and str(reply).startswith("WRONGTYPE")):
+            found.add(self._checked(reply))
         return found
 
     def write(self, changes: list[tuple[Entry, Entry]], *, overwrites: bool) -> dict[bytes, Unwritten]:
@@ -297,10 +277,6 @@ class BucketClient(Client):
         if temporaries.keys() - errors.keys():
             self._room_due_s = time.monotonic() + RECOUNT_S
         failed = [(old, new) for old, new in changes if new.key in errors]
-        if self._can_load and any(lacks_command(str(error)) for error in errors.values()):
-            self._can_load = False
-            self._warn(f"bucket {self.label}: {NOT_UPGRADED}")
-            return self.write(failed, overwrites=overwrites)
         # A command may have been refused only when it was repeated.
         return {
             new.key: _reason(errors[new.key])
@@ -314,15 +290,11 @@ class BucketClient(Client):
         return [_reason(each) if isinstance(each, RingwiseError) else each for each in replies]
 
     def _needs_temporary(self, new: Entry) -> bool:
-        if not new.versions:
-            return False
-        return not replacement.fits_one_command(new) if self._can_load else new.versions[0].type != "string"
+        return bool(new.versions) and not replacement.fits_one_command(new)
 
     def _plan(self, old: Entry, new: Entry, temporary: bytes, overwrites: bool) -> Plan:
         if not new.versions:
             return replacement.deletion(old)
-        if not self._can_load:
-            return replacement.for_release_0_5(old, new, temporary, self._has_ttl)
         expected = b"" if overwrites else old.context
         return replacement.by_temporary(new, expected, temporary) if temporary else replacement.at_once(new, expected)
 
@@ -337,7 +309,7 @@ class BucketClient(Client):
         steps = {key: next(plan) for key, plan in plans.items()}
         while steps:
             requests = list(chain.from_iterable(steps.values()))
-            is_long = any(words[0] in (b"RW.PLACE", b"RENAME") for words in requests)
+            is_long = any(words[0] == b"RW.PLACE" for words in requests)
             replies = iter(self._ask(requests, extra_s=copy_s if is_long else 0.0))
             sent = steps
             steps = {}

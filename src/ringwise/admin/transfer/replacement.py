@@ -101,25 +101,6 @@ def merge_command(key: bytes, part: SavedPart) -> Words:
     return b"RW.MERGE", key, *(encoded[at : at + PIECE_BYTES] for at in range(0, len(encoded), PIECE_BYTES))
 
 
-def for_release_0_5(old: Entry, new: Entry, temporary: bytes, has_ttl: bool) -> Plan:
-    """Yields the commands that replace a key on nodes of release 0.5.0, which lack RW.LOAD and RW.PLACE (T6).
-
-    Each sibling of a string takes a command. If the bucket `has_ttl`, one more command removes its time to live from a key
-    that has no expiry.
-    """
-    visible = new.versions[0]
-    if visible.type == "string":
-        for value, content_type, flags, expiry in map(_sibling_words, reversed(new.versions)):
-            options = (b"TYPE", content_type, b"FLAGS", flags, *((b"PXAT", expiry) if int(expiry) else ()))
-            yield [(b"RW.PUT", new.key, value, b"CONTEXT", old.context, *options)]
-    else:
-        yield from _fill(temporary, visible)
-        yield [(b"PEXPIREAT", temporary, b"%d" % visible.expiry_ms) if visible.expiry_ms else (b"PERSIST", temporary)]
-        yield [(b"RENAME", temporary, new.key)]
-    if has_ttl and not visible.expiry_ms:
-        yield [(b"PERSIST", new.key)]
-
-
 def _fill(temporary: bytes, version: Version, position_at: Callable[[int], bytes] | None = None) -> Plan:
     """Yields the commands that give a temporary key this value, and renew its expiry. Raises InvalidRequest if it gets lost."""
     renewal = (b"PEXPIRE", temporary, b"%d" % TEMPORARY_MS)

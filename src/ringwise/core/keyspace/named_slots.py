@@ -9,7 +9,7 @@ primary. The node still lists it on every connection that was open then, or is o
 Where nobody can say what was named, a node names all slots for itself. A scan then shows keys twice, but misses none.
 
 * The oldest member of a data centre does so when it loses a link, because ioredis silently stops scanning a node whose connection
-  breaks. It also does so under a format without `NameSlots`, where some members expect it to list all keys.
+  breaks.
 * A new member of a cluster with former members does so, because old maps may have its address.
 * A node whose file is damaged does so.
 
@@ -26,7 +26,6 @@ import msgspec
 from xxhash import xxh3_64_digest
 
 from ringwise.core.cluster.document import NodeId, PreferenceList
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.peers.link import Link
@@ -183,17 +182,13 @@ class NamedSlots:
         members are up.
 
         Also adds slots that may have been named without a message to this node. A new member of a cluster that has lost
-        members adds all slots, because old slot maps may have its address. While the cluster still uses the protocol of older
-        releases, which lacks such messages, the oldest member of each data centre adds all slots. Every other member then
-        adds the slots of which it is the primary.
+        members adds all slots, because old slot maps may have its address.
         """
         topology = self._topology
         if self._is_new and topology.former:
             self._add(EVERY_SLOT)
         self._is_new = False
-        if not topology.allows(Format.NAMED_SLOTS):
-            self._add(EVERY_SLOT if self._is_oldest() else self._own_slots())
-        elif (self._named or self._lapsed) and all(map(self._peers.is_up, topology.members)):
+        if (self._named or self._lapsed) and all(map(self._peers.is_up, topology.members)):
             own = self._own_slots()
             lapsed = sum(slots for _, slots in self._lapsed)
             self._add(lapsed & own)  # These slots have come back, so a client has no reason to drop its old map.
@@ -229,8 +224,7 @@ class NamedSlots:
     def _tell(self) -> None:
         """Sends each member the slots that were named for it and that it has not been told yet.
 
-        The slots stay queued while there is no link to the member, or while the cluster still uses an older protocol without
-        this message.
+        The slots stay queued while there is no link to the member.
         """
         peers = self._peers
         topology = self._topology
@@ -238,7 +232,7 @@ class NamedSlots:
             link = peers.links.get(member)
             if member not in topology.members:
                 del self._untold[member]
-            elif link is not None and link.connected() and topology.allows(Format.NAMED_SLOTS):
+            elif link is not None and link.connected():
                 peers.post(link, encode(NameSlots(_packed(self._untold.pop(member)))))
 
     def _save_changes(self) -> float:

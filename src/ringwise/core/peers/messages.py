@@ -71,7 +71,7 @@ class Origin(msgspec.Struct, array_like=True, frozen=True):
     duplicates: list[bytes]  # The linked process of their member has answered since these have said Hello.
     # Healing can refill the members that are down, so an outdated one may set its data aside (T10).
     heals: bool = False
-    # The sender's document has these, so a refused directory can say where the other one ran. Release 0.8.0 skips the field.
+    # The sender's document has these, so a refused directory can say where the other one ran.
     addresses: dict[NodeId, tuple[str, int]] = {}
 
 
@@ -868,7 +868,7 @@ class KeyCounts(_Message, frozen=True, tag=75):
 
 
 class BackupStage(_Message, frozen=True, tag=76):
-    """Asks how far a member has come with a backup. The answer has `stage` (core/peers/backup_stages.py)."""
+    """Is ignored. A node of 0.9.0 sends it if its snapshot begins too late, and an unknown tag would end the link (T6)."""
 
     backup: str
     stage: int | None = None

@@ -31,7 +31,6 @@ from itertools import compress
 from math import inf
 from operator import and_
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.handoff.hints import HintedHandoff
@@ -117,8 +116,7 @@ class SurplusCopies(CopySearch):
         elsewhere = self._topology.slots_where(lambda replicas: self._peers.me not in replicas.writers)
         wanted = bytes(map(and_, elsewhere, map(self._searched.__lt__, self._topology.changed)))
         self._wait_for_drop()  # It is one from before a restart, or from before the last change.
-        if self._topology.allows(Format.SLOT_DROPS):
-            self._drop_slots(wanted)
+        self._drop_slots(wanted)
         self._search(wanted)
         self._searched = self._noticed
         self._has_found = False

@@ -16,7 +16,6 @@ from functools import partial
 from itertools import compress, islice
 from typing import NamedTuple
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, split_storage_key
@@ -33,7 +32,6 @@ from ringwise.core.repair.comparison import DifferingKey
 from ringwise.core.repair.doubtful_copies import DoubtfulCopies
 from ringwise.core.repair.hash_responder import BULK_FRAMES, HashResponder
 from ringwise.core.repair.intake import Intake
-from ringwise.core.repair.older_donors import ask_older_donor
 from ringwise.core.repair.pauses import Pace
 from ringwise.core.repair.range_sync import RangeSync
 from ringwise.core.repair.row_sender import BATCH_ROWS_MAX
@@ -219,10 +217,6 @@ class Donor(NodeProtocol):
             bytes_max = bytes_max // BULK_FRAMES
         bytes_max = min(bytes_max, self._config.memtable_bytes // BATCHES_IN_MEMTABLE)
         start = max(self._start, slots[0].to_bytes(2))
-        if not self._topology.allows(Format.BULK_ROWS):
-            batch, following, requests = ask_older_donor(remote, slots, start, rows_max, bytes_max)
-            pace.note_requests(self.peer, requests)
-            return batch, following, 0
         reply = remote.ask(GetRows, RowsReply, slots, start, ticket, rows_max, bytes_max)()
         if reply.refused:
             raise RemoteFailed(reply.refused)

@@ -21,7 +21,6 @@ from contextlib import closing
 from functools import partial
 from itertools import filterfalse, islice, takewhile
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.collections.collection_sync import FOR_PAGES
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row, may_have_pages
@@ -133,10 +132,8 @@ class RangeSync(NodeProtocol):
         For a small leaf, it lists all keys. For a large leaf, it compares the hashes of the parts, and lists only the keys of
         the parts that differ.
         """
-        large = set()
-        if self._topology.allows(Format.PART_HASHES):
-            slots = {leaf >> LEAF_BITS for leaf in leaves}
-            large = {slot for slot in slots if self._store.records_in(slot) > LARGE_SLOT_KEYS}
+        slots = {leaf >> LEAF_BITS for leaf in leaves}
+        large = {slot for slot in slots if self._store.records_in(slot) > LARGE_SLOT_KEYS}
         small = ranges_of([leaf for leaf in leaves if leaf >> LEAF_BITS not in large], LEAF_SHIFT, self._are_near)
         yield from self._as_far_as_readable(self.comparison.pages, small)
         ranges = [Range(leaf << LEAF_SHIFT, leaf + 1 << LEAF_SHIFT) for leaf in leaves if leaf >> LEAF_BITS in large]

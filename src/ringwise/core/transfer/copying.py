@@ -16,7 +16,6 @@ from math import inf
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import Level
 from ringwise.core.data.collections.amending import Amendment, amend, can_amend
 from ringwise.core.data.collections.building import CollectionChunk, Content, Source, build
@@ -246,7 +245,7 @@ class _Copy(NodeProtocol):
         Failure. Returns None if the copy has to be built whole instead, as when an owner lacks the earlier one.
         """
         is_within_limit = size_of(source.record) <= self._bytes_max
-        if not (self._topology.allows(Format.AMENDED_COPIES) and is_within_limit and can_amend(earlier.source, source)):
+        if not (is_within_limit and can_amend(earlier.source, source)):
             return None
         actor = self._dots.single_use_actor()
         before = earlier.staged

@@ -508,7 +508,7 @@ TABLE = CommandTable((
     _row("rw.at", -3, "write movablekeys", NO_KEYS, connection.rw_at,
          "Runs one command at a consistency level: level command [argument …]", find_keys=_inner_keys),
     _row("rw.backup", -2, "admin", NO_KEYS, backup.rw_backup,
-         "Runs a phase of `ringwise backup`: TOPOLOGY [format] | HOLD name layout | PAUSE name | SNAPSHOT name directory | "
+         "Runs a phase of `ringwise backup`: TOPOLOGY [format] | HOLD name layout | PAUSE name | "
          "PREPARE name directory | STAGE name | RESUME name | READ name file offset | FINISH name | DISCARD name | "
          "SAVED COMPLETE/PARTIAL age_ms"),
     _row("rw.bucket", -2, "admin", NO_KEYS, buckets.rw_bucket,

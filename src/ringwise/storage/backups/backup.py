@@ -22,7 +22,6 @@ from pathlib import Path
 import msgspec
 
 from ringwise.core.cluster.document import Document, NodeId, TopologyDamaged
-from ringwise.core.cluster.formats import SNAPSHOT_FORMAT
 from ringwise.core.cluster.losses import losses
 from ringwise.core.cluster.restoring import layout_of
 from ringwise.core.cluster.topology import Topology
@@ -57,8 +56,9 @@ class Manifest(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, backup: str, node: NodeId, document: Document, verified: Verification, ended_ms: int = 0) -> Manifest:
-        saved = msgspec.structs.replace(document, format=min(document.format, SNAPSHOT_FORMAT))
-        return cls(backup, node, saved.encode(), verified.records, verified.root, FORMAT, verified.contents, ended_ms)
+        return cls(
+            backup, node, document.encode(), verified.records, verified.root, FORMAT, verified.contents, ended_ms
+        )
 
 
 _decode_manifest = msgspec.msgpack.Decoder(Manifest).decode

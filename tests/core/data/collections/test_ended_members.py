@@ -6,8 +6,6 @@ import pytest
 from tests.core.changes import Change
 from tests.core.data.replicas import LIMIT, NOW_MS, replicas
 from tests.core.forms import NEVER, opening
-from tests.core.tombstones.deletions import ROW
-from tests.core.transfer.restoring import assembled
 
 from ringwise.core.data import record as records
 from ringwise.core.data.collections import collection_changes, collection_sync, indexed_collection, reconciliation
@@ -26,7 +24,6 @@ from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import counters, expiry, hashes, lists, sets, sorted_sets, strings
 from ringwise.core.operations.late import with_late
-from ringwise.core.transfer.older_restores import chunks_of
 from ringwise.sim.small_trees import small_trees
 
 TYPES = [
@@ -95,11 +92,11 @@ def put_with(working_copy, context):
 
 
 def copies_of(state, like):
-    """As a disk, a backup and a transfer give it back."""
+    """As a disk and a transfer give it back."""
     ranges = reconciliation.Reconciliation(like)
     while not ranges.is_done:
         ranges.take(reconciliation.answer(state, reconciliation.ranges_in(ranges.question())))
-    return decode_head(encode_head(state, state.trees, None), None), assembled(chunks_of(ROW, state)), ranges.mirror()
+    return decode_head(encode_head(state, state.trees, None), None), ranges.mirror()
 
 
 def type_in(record, wall_ms):

@@ -116,7 +116,7 @@ class CollectionChunk(Struct, array_like=True, frozen=True):
     keys: list[bytes] = []
     values: list[bytes] = []
     totals: Totals | None = None  # in the last chunk
-    shapes: list[LeafShape] = []  # of the leaves that have these entries. A node of 0.8.0 sends none, and ignores them
+    shapes: list[LeafShape] = []  # of the leaves that have these entries
 
     @staticmethod
     def of(tree: int, leaves: Sequence[Leaf]) -> CollectionChunk:

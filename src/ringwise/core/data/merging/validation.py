@@ -76,18 +76,6 @@ def is_state_or_delta(record: bytes) -> bool:
     return record[FORM_AT:COUNT_AT] in _STATES_AND_DELTA
 
 
-def fits_collection(record: bytes) -> bool:
-    """Returns whether the members of a collection that is being restored can be added to `record`. The record has everything
-    of the collection but its members, and has passed `check_record`.
-
-    For a Paxos record of release 0.4.0, the result is True unless it still keeps the state from before its key became
-    linearizable. For any other record, the result is True if decoding and encoding it gives the same bytes.
-    """
-    if needs_conversion(record):
-        return not conversion.hides_ordinary_state(record)
-    return records.encode(records.unpack(record)) == record
-
-
 def _check_state(record: bytes, forms: set[bytes]) -> None:
     if record[FORM_AT:COUNT_AT] not in forms:
         raise RecordDamaged("it has no form that nodes store")

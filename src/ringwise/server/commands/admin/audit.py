@@ -54,7 +54,7 @@ def without_secrets(line: Request) -> Request:
             ]
         case [b"ACL", b"DRYRUN"] | [b"RW.RESTORE", b"BEGIN" | b"END"]:
             return [*line[:3], b"(redacted)"]
-        case [b"RW.RESTORE", b"ROWS" | b"LOAD"]:
+        case [b"RW.RESTORE", b"ROWS"]:
             return [*line[:2], b"(redacted)"]
     return line
 

@@ -8,7 +8,6 @@ from functools import partial
 import msgspec
 
 from ringwise.core.cluster.document import Document, User
-from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore, layout_of
 from ringwise.core.errors import Busy, Failure, Refused
 from ringwise.core.events.setting import normalized
@@ -26,21 +25,17 @@ from ringwise.server.jobs import Jobs
 from ringwise.server.node_interface import document_of
 from ringwise.wire.replies import Value
 
-OLDEST_COMMAND_FORMAT = 10  # that of release 0.2.0, the first whose command line asks for the topology
-
 
 @planned
 def rw_backup(call: Call, action: bytes, *words: bytes) -> Value:
     document = document_of(call.node)
     match action.upper(), words:
-        case b"TOPOLOGY", []:
-            return _for_command_line(document)
-        case b"TOPOLOGY", [known]:
-            return _for_command_line(document, integer_of(known, least=0))
+        case b"TOPOLOGY", [] | [_]:  # The command line names its format, because a node of 0.9.0 needs that (T6).
+            return _without_users(document)
         case b"HOLD", [name, layout]:
             if document.restoring:
                 raise Refused(f"the restore of backup {document.restoring} is not finished")
-            if layout not in (layout_of(document).encode(), b"%d" % document.epoch):  # earlier commands send the epoch
+            if layout != layout_of(document).encode():
                 raise Refused("buckets, members or owners have just changed, or this node is cut off: try again")
             _jobs(call).hold(_name(name), document)
             wait(_jobs(call).await_flush)
@@ -51,8 +46,8 @@ def rw_backup(call: Call, action: bytes, *words: bytes) -> Value:
         case b"RESUME", [name]:
             _jobs(call).resume_steps(_name(name))
             return DONE
-        case b"SNAPSHOT" | b"PREPARE" as step, [name, directory]:
-            job = _jobs(call).back_up(_name(name), directory.decode("utf-8", "replace"), finish=step == b"SNAPSHOT")
+        case b"PREPARE", [name, directory]:
+            job = _jobs(call).back_up(_name(name), directory.decode("utf-8", "replace"))
             wait(_jobs(call).await_cut)
             return job.id
         case b"STAGE", [name]:
@@ -85,7 +80,7 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Value
             if normalized(saved.key_events) != saved.key_events:
                 raise Refused("the setting of key events has unknown letters, so it is not that of a backup")
             change = partial(begin_restore, backup=name, saved=saved, members_expected=node.config.members_expected)
-        case b"NOTES" | b"ROWS" | b"LOAD" | b"VERIFY", _ if not (document.formed or document.restoring):
+        case b"NOTES" | b"ROWS" | b"VERIFY", _ if not (document.formed or document.restoring):
             raise Busy("this node has not heard of a restore yet")
         case b"NOTES", []:
             node.restore.check_backup(name)
@@ -99,9 +94,6 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Value
         case b"FORGET", []:
             wait(partial(node.restore.forget_tasks, name))
             return DONE
-        case b"LOAD", [offset, size, piece]:
-            wait(partial(node.older_restore.load, name, integer_of(offset), integer_of(size), piece))
-            return DONE
         case b"VERIFY", []:
             return _jobs(call).verify(document).id
         case b"END", []:
@@ -112,7 +104,7 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Value
             return DONE
         case _:
             raise CommandError(SYNTAX)
-    return _for_command_line(wait(partial(node.change_buckets, change)))
+    return _without_users(wait(partial(node.change_buckets, change)))
 
 
 def _note_in(packed: bytes) -> TaskNote:
@@ -130,16 +122,12 @@ def _users_in(packed: bytes) -> list[User]:
     return [User(checked_name(each.name), Account().with_rules(each.rules).rules(), each.since) for each in users]
 
 
-def _for_command_line(document: Document, known: int = OLDEST_COMMAND_FORMAT) -> bytes:
-    """Returns the encoded topology document for a command line that can read formats up to `known`.
-
-    A command line refuses a higher format, although it needs only members, owners and buckets, and skips the later fields. So
-    the document gets the lower format. With that, `ringwise backup` of 0.4.0 pauses no steps, and the members pause them by
-    themselves (runtime/jobs.py).
+def _without_users(document: Document) -> bytes:
+    """Returns the encoded topology document for the command line, which refuses a format that it does not know.
 
     The document has no users, since any client may ask for it, and their rules have the hashes of passwords.
     """
-    return msgspec.structs.replace(document, format=min(document.format, known), users=[]).encode()
+    return msgspec.structs.replace(document, users=[]).encode()
 
 
 @planned
@@ -152,8 +140,6 @@ def rw_undo(call: Call, action: bytes, *words: bytes) -> Value:
         case b"STAGE", [flush]:
             return _jobs(call).open_flush(integer_of(flush, least=1)).id
         case b"RESTORE", [order]:
-            if not call.node.topology.allows(Format.SAVED_VALUES):
-                raise Busy("this node has not heard yet that all members are upgraded")
             return _jobs(call).undo.begin(_order_in(order))
         case b"PROGRESS", [flush, order_id]:
             progress = _jobs(call).undo.progress(integer_of(flush, least=1), order_id.decode("utf-8", "replace"))

@@ -50,7 +50,7 @@ def rw_dump(view: View, key: Key, cursor: Cursor = None) -> Value:
     reply of its scan command, of LRANGE or of RW.XDUMP.
 
     With a cursor, which is empty at first, the value is one page (dump_pages.py), and the version ends with the next cursor
-    and the expiries of the page's fields. Without a cursor, as release 0.4.0 asks, the value of a large collection is null.
+    and the expiries of the page's fields. Without a cursor, the value of a large collection is null.
     """
     return dumped(key, view.read(key), view.bucket, view.wall_ms, cursor, 0)
 

@@ -10,7 +10,6 @@ from functools import partial
 
 from msgspec import MsgspecError, msgpack
 
-from ringwise.core.cluster.formats import Format
 from ringwise.core.config import WHOLE_BYTES_MAX
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.merging import versions
@@ -57,7 +56,6 @@ def rw_load(view: View, key: Key, context: bytes, kind: bytes, head: bytes, *wor
     if kind.lower() == b"string":
         view.ask(key, load_strings, expected, _sessions(head), _siblings(view, words))
     elif kind.lower() == b"entries":
-        _check_format(view)
         view.ask(key, load_entries, expected, view.collection_bytes_max, integer_of(head, least=0), *_entries(words))
     else:
         expiry_ms = integer_of(head, least=0)
@@ -72,7 +70,6 @@ def rw_merge(view: View, key: Key, *pieces: bytes) -> Value:
 
     The part comes in pieces, because it may have a value of the greatest size that an argument can have.
     """
-    _check_format(view)
     encoded = b"".join(pieces)
     try:
         part = decode_part(encoded)
@@ -130,7 +127,7 @@ def _place_collection(
         if staged is not None:
             view.ask(key, load_staged, expected, staged.actor, expiry_ms)
             return
-    if shown.content_type == LIST.entry and view.node.topology.allows(Format.SAVED_VALUES):
+    if shown.content_type == LIST.entry:
         _check_size(record)
         entries = view.at_length(copied_entries, record, view.wall_ms)
         view.ask(key, load_entries, expected, view.collection_bytes_max, expiry_ms, *entries)
@@ -149,11 +146,6 @@ def _values(view: View, record: bytes, shown: Sibling) -> list[bytes]:
 def _check_size(record: bytes) -> None:
     if size_of(record) > WHOLE_BYTES_MAX:
         raise CopyTooLarge(WHOLE_BYTES_MAX)
-
-
-def _check_format(view: View) -> None:
-    if not view.node.topology.allows(Format.SAVED_VALUES):
-        raise CommandError("ERR this works when all members run 0.9.0 or later")
 
 
 def _entries(words: Sequence[bytes]) -> list[bytes]:
