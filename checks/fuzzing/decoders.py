@@ -78,7 +78,7 @@ from ringwise.core.glob import matcher
 from ringwise.core.gossip import packets
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.keyspace import named_slots
-from ringwise.core.local import step_rows
+from ringwise.core.local import eviction_marks, step_rows
 from ringwise.core.operations import saved_merge, saved_values, stream_groups, streams
 from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.peers import messages
@@ -838,6 +838,11 @@ def peer_frame() -> Decoder:
 def vote_on_a_step() -> Decoder:
     row = step_rows.encode_row(step_rows.StoredStep(7, 0, 2, 3, BALLOT, CHUNKS[0]))
     return Decoder([row], step_rows.decode_row, IN_MESSAGE)
+
+
+@covers("core/local/eviction_marks.py")
+def marks_of_evictions() -> Decoder:
+    return Decoder([eviction_marks.encode_marks({bytes(6): 1 << 56})], eviction_marks.decode_marks, IN_MESSAGE)
 
 
 @covers("core/peers/chunks.py")

@@ -97,6 +97,7 @@ class MixedSimulation(Simulation):
         self._backups = Backups(self.cluster, rng) if rng.random() < 0.25 else None
         self._ordered = self._buckets[1:] if seed % 3 == 0 else []  # their conditions need no agreement
         self._keys: list[bytes] = []
+        self._is_logged = True  # whether the `memory` bucket has its log on
         self._grouped = seed % 3 == 1  # else all groups have a hash tag
         # One node is down during the races without faults.
         self._has_one_down = seed % 2 == 0 and self.scenario.datacenters == 1 and not self.scenario.spares
@@ -167,6 +168,7 @@ class MixedSimulation(Simulation):
             machine.skew_ms = rng.randint(0, self._skew_ms)
         self.form()
         cache = Settings(engine=MEMORY, max_mb=1, eviction=rng.choice(EVICTIONS), log=rng.random() < 0.7)
+        self._is_logged = bool(cache.log)
         for name in self._buckets[1:]:
             settings = cache if name == MEMORY else Settings(engine=name)
             settings = structs.replace(settings, conditions="ordered" if name in self._ordered else None)
@@ -235,13 +237,16 @@ class MixedSimulation(Simulation):
         for operation in operations:
             by_key[operation.key].append(operation)
         violations: dict[bytes, Violation] = {}
+        # S7: dropped hints make owners evict whole slots, and so does a start without the log. A restore takes no rare copies.
+        may_evict = self._evicts or self.scenario.hints_max < KEYS or not self._is_logged or cluster is not self.cluster
         members = self._rng.sample(cluster.members, len(cluster.members))
         for machine in {machine.datacenter: machine for machine in members}.values():
             readings: dict[bytes, Operation] = {}
             for bucket in self._buckets:
                 readings |= _read(cluster, machine, [key for key in by_key if key.startswith(f"{bucket}:".encode())])
             for key, reading in readings.items():
-                for violation in check_last_write(by_key[key], reading, self._skew_ms, key.startswith(b"memory")):
+                is_evictable = may_evict and key.startswith(b"memory")
+                for violation in check_last_write(by_key[key], reading, self._skew_ms, is_evictable):
                     violations.setdefault(key, violation)
         return list(violations.values())
 

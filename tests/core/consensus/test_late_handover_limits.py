@@ -8,6 +8,7 @@ from tests.core.transcript import Scene
 
 from ringwise.core.consensus import late_handover
 from ringwise.core.data.keys import HINTS
+from ringwise.core.hybrid_clock import stamp_at
 
 
 @pytest.fixture
@@ -23,12 +24,19 @@ def keep_late_write(scene, row_key):
     scene.node("a").late_writes.keep(row_key, writer._shared.dots.put(b"", b"late", writer.clock.issue()))
 
 
-@pytest.mark.parametrize(("is_evicted", "value"), [(False, "late"), (True, "nil")])
-def test_a_late_write_of_a_cache_is_merged_unless_its_key_is_empty(scene, is_evicted, value):
+def note_eviction(node, row_key):
+    node._shared.eviction_marks.note_eviction(row_key, node.clock.last + stamp_at(1_000))
+
+
+@pytest.mark.parametrize(("before", "value"), [("written", "late"), ("evicted", "nil"), ("nothing", "late")])
+def test_a_late_write_of_a_cache_is_merged_unless_its_key_may_be_evicted(scene, before, value):
     scene.command("a>", "RW.BUCKET SET 1 ENGINE memory")
-    if not is_evicted:
+    row_key = scene.node("a").buckets.get(1).row_key(b"k")
+    if before == "written":
         assert scene.command("a>", "SELECT 1; RW.AT linearizable SET k first") == ["a< OK"]
-    keep_late_write(scene, scene.node("a").buckets.get(1).row_key(b"k"))
+    if before != "nothing":
+        note_eviction(scene.node("a"), row_key)
+    keep_late_write(scene, row_key)
     scene.until(lambda: not scene.node("a").late_writes.keys)
     assert scene.command("b>", "SELECT 1; RW.AT linearizable GET k") == [f"b< {value}"]
 
@@ -40,7 +48,8 @@ def test_a_late_change_of_a_large_set_does_not_bring_back_an_evicted_key(scene):
         scene.command("c>", f"RW.AT all SADD k {member}")
     delta = scene.node("c").store.records[LIVE.row_key(b"k")].revisions.last.delta
     node = scene.node("a")
-    node.late_writes.keep(node.buckets.get(1).row_key(b"k"), delta)
+    note_eviction(node, row_key := node.buckets.get(1).row_key(b"k"))
+    node.late_writes.keep(row_key, delta)
     scene.command("trace", "AcquireLease", "PrepareStep", "AcceptStep")
     assert scene.command("tick", 20) == [] and not node.late_writes.keys
 

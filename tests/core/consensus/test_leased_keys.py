@@ -203,7 +203,7 @@ def test_a_key_begins_anew_above_the_tombstone_of_what_was_evicted(scene, is_tra
     scene.leaseholder.eviction.evict(scene.slot, scene.key().row_key, evicted)
     working_copy = scene.working_copy(all_answered=None if is_transaction else False)
     if is_transaction:
-        scene.keys.hide_evicted(working_copy, scene.slot)
+        scene.keys.hide_evicted(working_copy, scene.slot, scene.key().row_key)
     tombstone = scene.keys.with_tombstone(working_copy)
     assert versions.value_of(versions.merge(evicted, tombstone), scene.wall_ms) is None
     working_copy.write(Write(b"new"))

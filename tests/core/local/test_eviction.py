@@ -3,62 +3,21 @@
 from __future__ import annotations
 
 import random
-from functools import partial
 
 import pytest
+from tests.core.local.cache import Cache
 from tests.core.nodes import Heard
-from tests.core.rebalancing.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
+from tests.core.rebalancing.moves import FORGETFUL, KEY, NEW, OLD, SLOT
 from tests.core.replacing import FAST
 
-from ringwise.core.bucket_view import BucketView
-from ringwise.core.cluster import bucket_rules
-from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, ONE, QUORUM, STRONG, Level
+from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, ONE, QUORUM, STRONG
 from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.merging import register, versions
 from ringwise.core.data.record import alarms
-from ringwise.core.node import Node
 from ringwise.core.operations.table import Step
 from ringwise.core.timers import SOON
 
 BYTES_MAX = 1 << 25
-
-
-class Cache(Moves):
-    def __init__(self, count=4, config=FAST, datacenters=("",)) -> None:
-        super().__init__(count, config, datacenters)
-        self.level = LOCAL_QUORUM if datacenters[0] else QUORUM
-        create = partial(bucket_rules.create, name="cache", settings=bucket_rules.Settings(engine="memory"))
-        self.nodes[0].change_buckets(create, lambda _: None)
-        self.until(lambda: all(node.select("cache") for node in self.nodes))
-        self.row_key = self.view(self.nodes[0]).bucket.row_key(KEY)
-
-    def view(self, node: Node) -> BucketView:
-        view = node.select("cache")
-        assert isinstance(view, BucketView)
-        return view
-
-    def set(self, node: Node, value: bytes) -> None:
-        self.view(node).put(KEY, value, self.level, heard := Heard(), 0)
-        assert self.is_acknowledged(heard)
-
-    def update(self, node: Node, operation: str, *arguments: bytes | int) -> None:
-        self.view(node).update(KEY, operation, arguments, self.level, heard := Heard(), 0)
-        assert self.is_acknowledged(heard), heard.outcomes
-
-    def read(self, node: Node, level: Level = ALL) -> bytes:
-        self.view(node).get(KEY, level, heard := Heard(), 0)
-        self.until(lambda: 0 in heard.outcomes)
-        _, record = heard.outcomes[0]
-        assert isinstance(record, bytes), record
-        return record
-
-    def evict(self, *nodes: Node) -> None:
-        for node in nodes:
-            self.stores[self.nodes.index(node)].victims.append(self.row_key)
-            self.step(node)
-
-    def holders(self) -> list[Node]:
-        return [node for node in self.nodes if node.store.find(SLOT, self.row_key)]
 
 
 def hash_arguments(fields: dict[bytes, bytes]) -> list[bytes | int]:
@@ -127,7 +86,7 @@ def test_a_start_doubts_all_earlier_records_although_their_stamps_were_not_logge
     cache.restart(node, node.member.peer_port)
     cache.pass_time(10)
     restarted = cache.by_id[node.id]
-    assert restarted is not node and restarted.eviction.may_be_overwritten(SLOT, old)
+    assert restarted is not node and restarted.eviction.may_be_overwritten(SLOT, cache.row_key, old)
 
 
 def test_many_evicted_collections_are_fetched_one_after_another() -> None:
@@ -322,8 +281,10 @@ def test_a_promise_does_not_protect_a_copy_that_an_evicted_write_has_replaced():
     promised = register.Register(b"\1" * len(NO_BALLOT), NO_BALLOT, cache.read(node))
     cache.set(node, NEW)
     cache.evict(node)
-    assert node.eviction.may_be_overwritten(SLOT, promised.encode())
-    assert not node.eviction.may_be_overwritten(SLOT, promised._replace(accepted=promised.promised).encode())
+    assert node.eviction.may_be_overwritten(SLOT, cache.row_key, promised.encode())
+    assert not node.eviction.may_be_overwritten(
+        SLOT, cache.row_key, promised._replace(accepted=promised.promised).encode()
+    )
 
 
 @pytest.mark.parametrize("through", [0, 2])

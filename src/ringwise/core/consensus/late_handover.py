@@ -126,7 +126,9 @@ class LateHandover(NodeProtocol):
         read = self._linearizable.read
         agreed = job.wait(lambda then: read(key_of(row_key), _ContextReader(then, then), 0, bucket, ordered=False))
         # S7: an empty key of a cache may have become linearizable after a later write was evicted. So this one is evicted, too.
-        is_evicted = not agreed and is_memory_row(row_key)
+        is_evicted = (
+            not agreed and is_memory_row(row_key) and self._shared.eviction_marks.may_be_remnant(row_key, state)
+        )
         return not (has_seen_all(agreed, state) or is_evicted)
 
     def _merge(self, job: Job, row_key: bytes, state: bytes) -> bool:

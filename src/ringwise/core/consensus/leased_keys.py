@@ -233,18 +233,19 @@ class LeasedKeys(NodeProtocol):
             if lease.is_exact and not (key.bucket.grouped or lease.level.synced):
                 stamp = self._stamp(lease, record)
         elif not key.all_answered:  # S7: the key may have been evicted, so its writes are later than that.
-            evicted_stamp = self._eviction.may_lack_upto(key.slot)
+            evicted_stamp = max(1, self._eviction.may_lack_upto(key.slot, key.row_key))
             self._clock.follow(evicted_stamp + 2, wall_ms)  # They are also later than the tombstone.
         key.record, key.floor = record, stamp  # type: ignore[misc]
         return WorkingCopy(record, wall_ms, wall_ms, self._dots, self._clock, key.bucket, evicted_stamp, stamp)
 
-    def hide_evicted(self, working_copy: WorkingCopy, slot: int) -> None:
+    def hide_evicted(self, working_copy: WorkingCopy, slot: int, row_key: bytes) -> None:
         """Marks a working copy so that its write will include a tombstone that is older than the steps' changes.
 
         The caller has found that a majority lacks the key, perhaps through eviction. The tombstone deletes an old value that
         another owner may still have (S7).
         """
-        working_copy.evicted_stamp = max(self._eviction.may_lack_upto(slot), working_copy.stamp)
+        upto = max(self._eviction.may_lack_upto(slot, row_key), working_copy.stamp)
+        working_copy.evicted_stamp = max(1, min(upto, self._shared.eviction_marks.upto(row_key)))
         working_copy.stamp = 0
         self._clock.follow(working_copy.evicted_stamp + 2, self._now.wall_ms)
 
@@ -305,7 +306,8 @@ class LeasedKeys(NodeProtocol):
         if not queue.bucket.evicts:
             return 0
         old = self._clock.last - stamp_at(PASSED_TIMEOUTS * self._config.request_timeout_ms)
-        return max(old, self._eviction.may_lack_upto(queue.slot))
+        prefix = queue.bucket.prefix
+        return min(max(old, self._eviction.may_lack_upto(queue.slot, prefix)), self._shared.eviction_marks.upto(prefix))
 
     def has_lost_last_write(self, lease: Lease) -> bool:
         """Returns whether the leased key's last write may be lost, because one owner has evicted it and another has missed it

@@ -50,6 +50,7 @@ from ringwise.core.data.keys import (
 )
 from ringwise.core.data.merging import versions
 from ringwise.core.errors import Failure, Overloaded
+from ringwise.core.local.eviction_marks import MARKS
 from ringwise.core.local.late_writes import LATE
 from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.local.step_rows import STEPS
@@ -460,7 +461,7 @@ class HintedHandoff(NodeProtocol):
                 self._loading += 1
                 again = partial(self._loaded, hints, row_key)
                 self._loader.load(slot, row_key, again, partial(self._not_loaded, hints, row_key))
-            elif not state and not is_memory_row(row_key):  # S7: without a state, the owner evicts its old one
+            elif not state and not self._makes_owner_evict(row_key):
                 self._delete(hints, row_key)
             else:
                 offers.append((slot, row_key, b"", state))
@@ -468,6 +469,10 @@ class HintedHandoff(NodeProtocol):
                 size += len(row_key) + SLOT_BYTES * (not state and is_whole_slot(row_key))
         hints.queue.extend(others)
         return self._send(hints, owner, offers, size) if offers else bool(others)
+
+    def _makes_owner_evict(self, row_key: bytes) -> bool:
+        """Returns whether a hint without a record is handed over, so that the owner evicts what it has (S7)."""
+        return is_memory_row(row_key) and (is_whole_slot(row_key) or self._shared.eviction_marks.upto(row_key) > 0)
 
     def _send(self, hints: OwnerHints, owner: NodeId, offers: list[Row], size: int) -> bool:
         """Sends `owner` one handover with the records in `offers`, and returns whether it was sent.
@@ -603,7 +608,7 @@ class HintedHandoff(NodeProtocol):
             return
         self._load_tries = 0
         for position, key in names:
-            if not key.startswith(STEPS):
+            if not key.startswith(STEPS) and key != MARKS:
                 self._check(position >> POSITION_BITS, key)
         if upto < end:
             self._list(upto, end)

@@ -1,7 +1,8 @@
 """Evicts records of `memory` buckets that are above their limit (S7). storage/engines/memory.py chooses them.
 
-An eviction is no deletion: it leaves no tombstone, and other owners do not hear of it. So a node also evicts the slots in which
+An eviction is no deletion: it leaves no tombstone, and other owners hear of no key. So a node also evicts the slots in which
 it may have missed writes, and remembers for each slot the greatest stamp that it has evicted: an older record may be overwritten.
+What was evicted before its start, or by other nodes, it knows only by the mark of the bucket (eviction_marks.py).
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ class Eviction(NodeProtocol):
     def __init__(self, shared: SharedState, hints_of: Callable[[bytes], list[NodeId]], started_ms: int) -> None:
         super().__init__(shared)
         self._hints_of = hints_of
+        self._marks = shared.eviction_marks
         self.has_buckets = False
         self.evicted = 0  # keys since the start
         self._keys = 0  # the number of keys in `memory` buckets after the last turn
@@ -71,12 +73,14 @@ class Eviction(NodeProtocol):
         """
         self.compared = set()
 
-    def may_lack_upto(self, slot: int) -> int:
-        """Returns an upper bound for the timestamps of all records that were evicted from this slot."""
+    def may_lack_upto(self, slot: int, row_key: bytes) -> int:
+        """Returns an upper bound for the timestamps of all records that were evicted from this slot of the key's bucket."""
         # V7: the clock may have been set back.
-        return max(self._stamps.get(slot, 0), min(self._unknown_upto, self._clock.last))
+        upto = max(self._stamps.get(slot, 0), min(self._unknown_upto, self._clock.last))
+        # A donor may still evict a later write before a new owner has copied it.
+        return min(upto, self._marks.upto(row_key)) if self._peers.me in self._topology.serving[slot] else upto
 
-    def may_be_overwritten(self, slot: int, record: bytes) -> bool:
+    def may_be_overwritten(self, slot: int, row_key: bytes, record: bytes) -> bool:
         """Returns whether `record` may be outdated, because this node may have evicted a later write of the same key.
 
         That is so if `record` is older than the newest record that may have been evicted from the slot. The record of a
@@ -84,20 +88,24 @@ class Eviction(NodeProtocol):
         of that value decides.
         """
         state = conversion.without_promise(record)
-        return bool(state) and not is_linearizable(state) and versions.max_stamp(state) < self.may_lack_upto(slot)
+        upto = self.may_lack_upto(slot, row_key)
+        return bool(state) and not is_linearizable(state) and versions.max_stamp(state) < upto
 
     def evict(self, slot: int, row_key: bytes, record: bytes) -> None:
         self._dots.retire(record)  # V2: an older copy may come back from another owner
-        self._stamps[slot] = max(self._stamps.get(slot, 0), versions.max_stamp(record))
+        stamp = versions.max_stamp(record)
+        self._stamps[slot] = max(self._stamps.get(slot, 0), stamp)
+        self._marks.note_eviction(row_key, stamp)
+        self.evicted += bool(record)
         self._journal.store(slot, row_key, record[:CHECKSUM_BYTES], b"")
 
     def has_evicted_missed_write(self, row_key: bytes) -> bool:
         """Returns whether this node has evicted a write of the key that hinted handoff has yet to deliver to another owner.
 
-        Call it only for a key that has no record here. The result is True if the key is in a `memory` bucket, and this node
-        has a hint for the key.
+        Call it only for a key that has no record here. The result is True if the key is in a `memory` bucket that has
+        evicted something, and this node has a hint for the key.
         """
-        return is_memory_row(row_key) and bool(self._hints_of(row_key))
+        return is_memory_row(row_key) and bool(self._hints_of(row_key) and self._marks.upto(row_key))
 
     def evict_slot(self, prefix: bytes, slot: int, then: Callable[[], None]) -> None:
         """Evicts a bucket's keys in one slot in the background, apart from linearizable ones.
@@ -148,6 +156,7 @@ class Eviction(NodeProtocol):
         rules = self._buckets.memory_rules()
         if rules or self.has_buckets:
             self._store.set_memory_buckets(rules, fresh)
+            self._marks.apply_rules(rules, fresh)
         self.has_buckets = bool(rules)
         if rules:
             self._turn.asked |= turn_end.EVICTION
@@ -165,7 +174,6 @@ class Eviction(NodeProtocol):
             keys -= 1
             if self._topology.stores(self._peers.me, victim[0]):
                 self.evict(*victim)
-                self.evicted += 1
                 if self._shared.has_key_events:
                     self._shared.note_vanished(*victim[1:])
             else:  # it may be a late write to a linearizable key, whose owners cannot evict the old value (V10)

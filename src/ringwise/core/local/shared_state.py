@@ -17,6 +17,7 @@ from ringwise.core.errors import StampTooFar
 from ringwise.core.fibers import Fibers
 from ringwise.core.hybrid_clock import HybridClock, wall_of
 from ringwise.core.jobs.registry import Jobs
+from ringwise.core.local.eviction_marks import EvictionMarks
 from ringwise.core.local.expiry_search import ExpirySearch
 from ringwise.core.local.guarded_keys import GuardedKeys
 from ringwise.core.local.incoming import IncomingRecords
@@ -62,6 +63,7 @@ class SharedState:
         self.journal = Journal(self.store, self.peers.turn)
         self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.journal)
         self.synced_log = SyncedLog(self.store, self.peers.turn)
+        self.eviction_marks = EvictionMarks(self.peers, self.topology, self.store, self.journal, self.clock)
         self.guarded = GuardedKeys()
         self.proposals: Proposals = {}
         self.expiry_search = ExpirySearch(self.store, self.topology, self.peers.timers)

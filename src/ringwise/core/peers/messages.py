@@ -937,6 +937,13 @@ class BucketFull(_Message, frozen=True, tag=124):
     is_full: bool
 
 
+class EvictedUpto(_Message, frozen=True, tag=271):
+    """Has an upper bound for the stamps of the evicted records of each `memory` bucket (core/local/eviction_marks.py)."""
+
+    epoch: int
+    marks: dict[bytes, int]  # by the prefix of the bucket's row keys
+
+
 class DiskReport(_Message, frozen=True, tag=170):
     """Tells how full the sender's disk is (core/keyspace/full_disks.py)."""
 

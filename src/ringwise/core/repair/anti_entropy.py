@@ -8,6 +8,7 @@ as long as it makes progress.
 
 The keys of `memory` buckets are in no tree, because owners evict different ones (S7). They are listed and compared on request,
 and once after each event by which a write may have been missed.
+A key that a peer lacks is sent only if it cannot have been evicted.
 
 Invariants
 * Only slots that both nodes own are compared, in all buckets at once, and under one epoch (T5). A change of the topology ends the
@@ -121,13 +122,14 @@ class Round(NodeProtocol):
         this node's copy of the key once a majority of the owners in some data centre lacks the key.
 
         That majority may have acknowledged a later write, evicted the key, and lost the hint for this node. So this node's
-        copy may be outdated (S7). A linearizable key is never evicted.
+        copy may be outdated (S7). A linearizable key is never evicted, nor is a record above the bucket's mark.
         """
         lacking = (*self._lacking.get(key.local, ()), peer)
         self._lacking[key.local] = lacking
         if self._topology.may_be_alone(key.slot, lacking):
             record = self._store.find(key.slot, key.row_key)
-            if record and record[:DIGEST_BYTES] == key.local and not is_linearizable(record):
+            is_listed = record and record[:DIGEST_BYTES] == key.local and not is_linearizable(record)
+            if record and is_listed and self._shared.eviction_marks.may_be_remnant(key.row_key, record):
                 self._repair.eviction.evict(key.slot, key.row_key, record)
 
 

@@ -74,7 +74,11 @@ class DoubtfulCopies(NodeProtocol):
         return topology.may_be_alone(slot, lacking)
 
     def _evict(self, slot: int, row_key: bytes) -> None:
-        """Evicts a key unless it is linearizable. The key has just been stored, so it is in memory if it is there at all."""
+        """Evicts a key unless it is linearizable, or newer than all that was evicted. The key has just been stored, so it is in
+        memory if it is there at all.
+        """
         record = self._store.find(slot, row_key)
-        if record and row_key[:BUCKET_BYTES] in self._live and not is_linearizable(record):
+        if not record or row_key[:BUCKET_BYTES] not in self._live or is_linearizable(record):
+            return
+        if self._shared.eviction_marks.may_be_remnant(row_key, record):
             self._eviction.evict(slot, row_key, record)

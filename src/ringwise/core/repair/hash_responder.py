@@ -223,6 +223,7 @@ class HashResponder(NodeProtocol):
             if not (question.records and are_plain(records)):
                 records = list(map(_to_send, records)) if question.records else []
             reply = DigestsReply(question.id, end, row_keys, digests, 0, records, self._shared.requests)
+        self._shared.eviction_marks.tell(link)
         self._peers.post(link, encode(reply) if question.records else self._encode(reply))
 
     def roots(self, first: int, last: int) -> list[int]:

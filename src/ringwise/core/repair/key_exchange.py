@@ -62,13 +62,21 @@ class KeyExchange(NodeProtocol):
         return len(self._differing) + len(self.batch)
 
     def add(self, key: DifferingKey) -> None:
-        if is_memory_row(key.row_key) and not (key.local and key.remote):
+        if is_memory_row(key.row_key) and not (key.local and (key.remote or self._is_missed(key))):
             return  # S7: owners evict different keys
         self._tally.differing += 1
         if key.remote == UNREADABLE:  # the peer may answer from its cache, and leave its disk as it is
             self._leave_out(Reason.UNREADABLE, [key.slot])
         self._room_of_key = max(self._room_of_key if self._differing else 1, 1 + extra_room_of(key.row_key))
         self._differing.append(key)
+
+    def _is_missed(self, key: DifferingKey) -> bool:
+        """Returns whether the peer lacks this node's record of a cached key although it cannot have evicted the key."""
+        marks = self._shared.eviction_marks
+        if not marks.upto(key.row_key):  # The record need not be in memory then.
+            return True
+        record = self._store.find(key.slot, key.row_key)
+        return not marks.may_be_remnant(key.row_key, record or b"")
 
     def run(self, to_the_end: bool = False) -> None:
         """Exchanges the records of those queued keys whose delay has passed.

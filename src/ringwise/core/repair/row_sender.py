@@ -91,6 +91,7 @@ class RowSender(NodeProtocol):
         if ticket:
             self._readers[link.peer] = _Reader(maker, ticket, self._now.now_ms + KEPT_MS)
             self._timer.at(self._now.now_ms + KEPT_MS)
+        self._shared.eviction_marks.tell(link)
         self._peers.post(link, encode(RowsReply(question.id, 0, batch, ticket, self._shared.requests)))
 
     def _refuse(self, link: Link, question: GetRows, refusal: int) -> None:

@@ -308,7 +308,7 @@ class Replica(NodeProtocol):
             self._write_cold(link, message, chunk, position)
         else:
             is_repair = not local and is_memory_row(row_key) and chunk.bases[position] == UNKNOWN
-            if not (is_repair and self._eviction.may_be_overwritten(slot, record)):
+            if not (is_repair and self._eviction.may_be_overwritten(slot, row_key, record)):
                 self._merge(link, slot, row_key, local, record, position, reply)
             if row_key in self._granter.with_sets and type(message) is not messages.Sets:
                 self._meet_set(link, chunk, position, local, reply)
@@ -563,6 +563,8 @@ class Replica(NodeProtocol):
             refused = [(i, refusal) for i in range(len(message.slots))]
             self._reply(link, ReadReply(message.id, [], [], refused), False)
             return
+        if self._eviction.has_buckets:
+            self._shared.eviction_marks.tell(link)
         records = list(map(self._store.find, message.slots, message.row_keys, message.digests))
         differing: list[tuple[int, bytes]] = []
         cold: list[int] = []

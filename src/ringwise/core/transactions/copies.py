@@ -103,7 +103,7 @@ class OwnCopies(WorkingCopies):
         if (working_copy := self.working_copies.get(key)) is None:
             working_copy = self.working_copies[key] = self._new_working_copy(key)
         if changes and self.bucket.evicts and not self.rows[key][2] and working_copy.evicted_stamp is None:
-            self._keys.hide_evicted(working_copy, self.rows[key][0])
+            self._keys.hide_evicted(working_copy, *self.rows[key][:2])
         return working_copy
 
     def working_copy(self, key: bytes, changes: bool = False) -> WorkingCopy:

@@ -21,8 +21,8 @@ What this check, and that of races (serial_order.py), let pass:
   the last client was told (V5).
 * An increment may be missing if its reply shows that it missed an earlier `SET`, `DEL` or expiry. Reason: it was added to the
   value that these replace, so it is concurrent with them, and counts as earlier whatever the clocks say (V9).
-* A key of a `memory` bucket may be absent, or lack all writes before some moment. Reason: it may have been evicted, and begun
-  anew (S7).
+* A key of a `memory` bucket may be absent, or lack all writes before some moment, but only if the bucket is full or has its log
+  off, if hints are dropped, or after a restore. Reason: it may have been evicted, and begun anew (S7).
 * A write that ends after a backup has begun may be in it or not. Reason: the snapshots are made one after another (S8).
 * Under faults, the updates that race on a key outside a group all replace its value, or all count, or all pop. Reason: the
   write of a late update merges (R11), and a value would replace increments that it has not seen.

@@ -119,7 +119,8 @@ def test_a_cache_does_not_make_its_first_agreed_state_of_an_old_copy():
     assert cluster.client(others[0])("SELECT 1; SET k new") == "OK"
     cluster.run()
     for node in others:
-        del node.store.records[node.select("1").bucket.row_key(b"k")]
+        node.store.victims.append(node.select("1").bucket.row_key(b"k"))
+        cluster.step(node)
         cluster.connect(old, node)
         cluster.connect(node, old)
     end_ms = cluster.now_ms + 3_000

@@ -212,7 +212,8 @@ class ReadRepair(NodeProtocol):
                 wall_of(versions.max_stamp(record)) >= self._now.wall_ms - 2 * self._config.request_timeout_ms
             )
             # S7: a linearizable flag would keep an old value for good, so then one owner without it is enough.
-            if (lack if is_synced else 2 * lack > len(batch.replicas.owners)) and not is_under_way:
+            is_rare = lack if is_synced else 2 * lack > len(batch.replicas.owners)
+            if is_rare and not is_under_way and self._shared.eviction_marks.may_be_remnant(row_key, record):
                 sink.most_owners_lack(index)
         names = batch.names(position)
         if not (batch.owned or is_flagged) and names is None:
