@@ -59,7 +59,7 @@ class Echo:
     def hung_up(self) -> bool:
         return False
 
-    def receive(self, data: bytes) -> None:
+    def receive(self, data: bytes, _has_waited: bool) -> None:
         if data.startswith(b"crash"):
             raise RuntimeError("as a mistake in a command would")
         self.received_bytes += len(data)
@@ -142,7 +142,7 @@ def test_a_client_that_does_not_read_its_replies_is_not_read_until_it_does() -> 
 
 def test_a_slow_node_reads_less_in_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     sizes = []
-    monkeypatch.setattr(Echo, "receive", lambda _, data: sizes.append(len(data)))
+    monkeypatch.setattr(Echo, "receive", lambda _, data, _has_waited: sizes.append(len(data)))
 
     async def scenario(it: Served) -> None:
         it.server.node.now.slowness = 8.0
@@ -161,7 +161,7 @@ def test_clients_take_turns_if_together_they_send_more_than_a_turn_reads(monkeyp
     monkeypatch.setattr(server_module, "TURN_READ_BYTES_MAX", 4 * size)
 
     async def scenario(it: Served) -> None:
-        def receive(session, _data):
+        def receive(session, _data, _has_waited):
             turns.setdefault(it.server.turn.began_ms, []).append(it.sessions.index(session))
             if len(turns) < 6:
                 clients[session].sendall(bytes(size))

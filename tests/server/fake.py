@@ -60,6 +60,7 @@ from ringwise.core.turn_clock import TurnClock
 from ringwise.server.commands.table import TABLE
 from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.session import Session
+from ringwise.server.connection.transport import OPEN, RESET, SHUT
 
 MEMBERS = [
     Member(f"n{i}", bytes([i]) * 6, "127.0.0.1", 9379 + i, 7379 + i, 8379 + i, cluster_port=10379 + i) for i in range(3)
@@ -486,7 +487,9 @@ class Connection:
         self.output = b""
         self.writes = 0
         self.is_closed = False
-        self.has_closed = False  # The client has closed its end.
+        self.has_closed = False  # The client has closed at least its sending side.
+        self.reads = True  # Otherwise, a reply after its close resets the connection.
+        self._is_reset = False
         self.unsent_bytes = 0
         self.reading = True
         self._later: list[Callable[[], None]] = []
@@ -502,11 +505,12 @@ class Connection:
             address="127.0.0.1:50000",
             local_address="127.0.0.1:7379",
             unsent_bytes=lambda: self.unsent_bytes,
-            has_closed=lambda: self.has_closed,
+            client_end=lambda: RESET if self._is_reset else SHUT if self.has_closed else OPEN,
         )
 
     def _write(self, data: bytes) -> None:
         assert data and not self.is_closed
+        self._is_reset |= self.has_closed and not self.reads
         self.writes += 1
         self.output += data
 

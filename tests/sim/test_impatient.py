@@ -8,6 +8,7 @@ from ringwise.core.consensus.key_queue import Waiting
 from ringwise.core.node import Node
 from ringwise.core.replication import forward_receiver
 from ringwise.server.connection.patience import Patience
+from ringwise.server.connection.transport import OPEN
 from ringwise.sim.impatient import run_impatient
 
 
@@ -17,7 +18,7 @@ def a_pause_goes_unnoticed(patch):
 
 def no_client_ever_closes(patch):
     begin = Patience.__init__
-    patch.setattr(Patience, "__init__", lambda self, node, ms, _, *rest: begin(self, node, ms, lambda: False, *rest))
+    patch.setattr(Patience, "__init__", lambda self, node, ms, _, *rest: begin(self, node, ms, lambda: OPEN, *rest))
 
 
 def an_owner_takes_its_sender_to_wait_for_ever(patch):

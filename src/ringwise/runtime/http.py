@@ -28,13 +28,14 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from ringwise.runtime import log
 from ringwise.runtime.histogram import Histogram
-from ringwise.runtime.sockets import ACCEPT_PAUSE_S, Accepted, Acceptor, address_text, open_listeners
+from ringwise.runtime.sockets import ACCEPT_PAUSE_S, Accepted, Acceptor, address_text, client_end, open_listeners
 from ringwise.runtime.turn import Turn
 from ringwise.server.access.login import log_in
 from ringwise.server.access.rights import OF_NOBODY, Rights, default_rights
 from ringwise.server.connection.admission_control import Label
 from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.patience import Patience
+from ringwise.server.connection.transport import OPEN, SHUT
 from ringwise.server.http.app import App, Match, body_too_large
 from ringwise.server.http.live import Overview
 from ringwise.server.http.login import OPEN_PATHS, credentials_of, unauthorized
@@ -80,12 +81,12 @@ LIMITS = Limits()
 class _Connection(web.RequestHandler):
     """One HTTP connection: aiohttp's protocol, with JSON bodies for its own errors, and with further limits."""
 
-    __slots__ = ("_pending_bytes", "_server", "opened_ms")
+    __slots__ = ("_pending_bytes", "_server", "patience")
 
     def __init__(self, server: HttpServer, manager: web.Server, opened_ms: float, **options: Any) -> None:
         super().__init__(manager, **options)
         self._server = server
-        self.opened_ms = opened_ms
+        self.patience = Patience(server._node, opened_ms, self._client_end)
         self._pending_bytes = 0  # since the last request that was complete
 
     # Errors in these three methods must end this connection. If they reached the loop's handler, it would stop the node.
@@ -122,6 +123,12 @@ class _Connection(web.RequestHandler):
 
     def has_closed(self) -> bool:
         return self.transport is None or self.transport.is_closing()
+
+    def _client_end(self) -> int:
+        """Returns OPEN or SHUT, even if aiohttp has not yet read the close. No reply goes before a write, so none can bounce."""
+        if self.transport is None or self.transport.is_closing():
+            return SHUT
+        return SHUT if client_end(self.transport.get_extra_info("socket").fileno()) != OPEN else OPEN
 
     def _check_pending(self, size: int) -> None:
         """Counts `size` received bytes, and closes the connection if a request's head is too long, or too much is pipelined
@@ -339,19 +346,21 @@ class HttpServer:
     async def _answer_about_keys(self, connection: _Connection, match: Match, rights: Rights) -> Answer:
         """Waits for a permit from admission control (B7), and then runs a request on keys and returns its answer.
 
-        If the request is a write that its client may have given up, it closes the connection and raises ConnectionResetError
+        If the request is a write that its client has given up, it closes the connection and raises ConnectionResetError
         instead (R22).
         """
-        patience = Patience(self._node, connection.opened_ms, connection.has_closed)
+        patience = connection.patience
         permit = _Permit(self, match, patience)
         try:
             if not permit.enter():
                 await permit.wait()
                 self._turn.enter()
-            if match.route.writes and (patience.has_left or patience.may_bring_old_requests):
-                self._clients.reset_after_pause += not patience.has_left
+            while match.route.writes and (delay_ms := patience.delay_ms()):
+                await asyncio.sleep(delay_ms / 1000)
+                self._turn.enter()
+            if match.route.writes and patience.has_left:
                 connection.force_close()
-                raise ConnectionResetError("the client may have given up its write")
+                raise ConnectionResetError("the client has given up its write")
             return await self.app.answer(match, rights, partial(patience.has_given_up, self._node.now.now_ms))
         finally:
             permit.leave()
@@ -433,6 +442,7 @@ class _Permit:
 
     def enter(self) -> bool:
         self._server._turn.enter()
+        self.patience.note_input()
         return self._server._admission.enter(self)
 
     async def wait(self) -> None:
@@ -450,6 +460,7 @@ class _Permit:
             await self._admitted
 
     def leave(self) -> None:
+        self.patience.end_wait()
         self._server._admission.withdraw(self)
         self._server._admission.leave(self)
 

@@ -23,6 +23,7 @@ from xxhash import xxh3_64_hexdigest
 from ringwise.runtime import log
 from ringwise.runtime.resolver import family_of, look_up
 from ringwise.runtime.settings import StartError, hosts_in
+from ringwise.server.connection.transport import OPEN, RESET, SHUT
 
 BACKLOG = 1024
 ACCEPTS_MAX = 64  # in one turn, so that many new connections do not hold up the others
@@ -106,11 +107,13 @@ class Acceptor:
             yield Accepted(sock, address, self._empty_ms.get(listener, -inf))
 
 
-def has_closed(sock: socket.socket) -> bool:
-    """Returns whether the other side has closed the connection. On Linux, that shows even while its last data are unread."""
+def client_end(file_number: int) -> int:
+    """Returns whether the other end of a socket is OPEN, SHUT or RESET. On Linux, that shows even behind unread data."""
     poll = select.poll()
-    poll.register(sock, getattr(select, "POLLRDHUP", select.POLLHUP))
-    return bool(poll.poll(0))
+    poll.register(file_number, getattr(select, "POLLRDHUP", select.POLLHUP))
+    if not (ready := poll.poll(0)):
+        return OPEN
+    return RESET if ready[0][1] & (select.POLLHUP | select.POLLERR) else SHUT
 
 
 def send_at_once(sock: socket.socket) -> None:

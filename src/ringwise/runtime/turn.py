@@ -176,7 +176,7 @@ class Turn:
         gap_ms = now_ms - self.began_ms
         if not self._node.note_gap(now_ms, gap_ms, self._busy_time.take_ms()):
             return False
-        log.warning("paused", ms=round(gap_ms), effect="connections from before are closed if they bring a write")
+        log.warning("paused", ms=round(gap_ms), effect="the writes of clients that have closed meanwhile are dropped")
         for callback in self._after_pause:
             self._loop.call_soon(callback)
         return True

@@ -10,6 +10,7 @@ from typing import Any, Protocol
 from ringwise.server.commands.table import TABLE
 from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.session import Session
+from ringwise.server.connection.transport import OPEN, RESET, SHUT
 from ringwise.sim.history import Operation
 from ringwise.sim.scheduler import Scheduler
 from ringwise.sim.witnessed_node import WitnessedNode
@@ -58,6 +59,7 @@ class Connection:
         self._session: Session | None = None
         self._opened_ms = scheduler.now_ms
         self._closed_ms = inf  # From then on, the node can find out that the client has closed.
+        self._reset_ms = inf  # From then on, it can find out that a reply has met the closed connection.
         machine.connections.append(self)
         machine.input(self._accept)
 
@@ -73,7 +75,7 @@ class Connection:
         if self._open:
             self._open = False
             self._closed_ms = self._scheduler.now_ms + CLIENT_LATENCY_MS
-            self._scheduler.after(CLIENT_LATENCY_MS, self._input, self._closed)
+            self._scheduler.after(CLIENT_LATENCY_MS, self._input, self._receive, b"")
 
     # The node's end.
 
@@ -89,21 +91,30 @@ class Connection:
             machine.node,
             TABLE,
             self._write,
-            lambda: self.end("closed by the node"),
+            self._close_socket,
             later=lambda call: machine.later(0.0, machine.input, self._serve, call),
             pause_reading=self._pause,
             resume_reading=self._resume,
             clients=machine.clients,
             address=f"client:{self._client.number}",
-            has_closed=lambda: self._closed_ms <= self._scheduler.now_ms,
+            client_end=self._client_end,
             opened_ms=self._opened_ms,
         )
 
+    def _client_end(self) -> int:
+        now_ms = self._scheduler.now_ms
+        return RESET if self._reset_ms <= now_ms else SHUT if self._closed_ms <= now_ms else OPEN
+
     def _receive(self, data: bytes) -> None:
+        """Passes bytes to the session, unless it does not read. The client's close is an empty piece."""
         if self._unread is not None:
             self._unread.append(data)
-        elif self._session is not None:
+        elif self._session is not None and data:
             self._serve(self._session.receive, data)
+        elif self._session is not None and self._session.hung_up():
+            self._unread = [data]  # The session finds the end again when it goes on reading.
+        else:
+            self._closed()
 
     def _serve(self, call: Callable[..., None], *arguments: Any) -> None:
         """Runs a call of the session. Meanwhile the node sees this client's pending deletes, so that it can record their dots."""
@@ -125,8 +136,18 @@ class Connection:
             self._machine.later(0.0, self._machine.input, self._receive, data)
 
     def _write(self, data: bytes) -> None:
-        self._machine.output(self._deliver, self._client.received, self, data)
+        self._machine.output(self._deliver, self._arrive, data)
         self._machine.count_down("reply")
+
+    def _arrive(self, data: bytes) -> None:
+        if self._closed_ms == inf:
+            self._client.received(self, data)
+        else:
+            self._reset_ms = min(self._reset_ms, self._scheduler.now_ms + CLIENT_LATENCY_MS)
+
+    def _close_socket(self) -> None:
+        self.end("closed by the node")
+        self._scheduler.after(0.0, self._input, self._closed)
 
     def _closed(self) -> None:
         session = self._session

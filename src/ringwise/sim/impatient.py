@@ -31,6 +31,9 @@ SHORT_TIMEOUTS_MS = 300.0, 600.0  # Clients with these timeouts give up sooner t
 LONG_TIMEOUTS_MS = 1_100.0, 2_000.0
 # A client waits for so long after its timeout. Its close has to reach the owner, or the two writes are simply concurrent.
 RECONNECT_MS = 250.0
+CLOSE_LAG_MS = (
+    50.0  # A frozen machine gets the packets that it has lost again: first the data, and so much later the close.
+)
 TRIES_MAX = 6  # of the second write
 LINK_FAULTS = "cut", "mute", "split", "break"
 FAULTS = "long pause", "short pause", "crash", *LINK_FAULTS, "slow disk"
@@ -81,7 +84,8 @@ class ImpatientSimulation(Simulation):
         self._level = rng.choice(("quorum", "strong"))
         self._numbers = count()
         self._keys: list[_Key] = []
-        self._frozen: Machine | None = None  # It stands still for longer than a request timeout, and hears of no close.
+        self._frozen: Machine | None = None  # It stands still for longer than a request timeout, and loses packets.
+        self._thaws_ms = 0.0
         self._short_pauses: list[Machine] = []
         self._links_fail = False
 
@@ -140,8 +144,11 @@ class ImpatientSimulation(Simulation):
         timeout_ms = self.cluster.config.request_timeout_ms
         self._links_fail |= kind in LINK_FAULTS
         if kind == "long pause":
-            self._frozen = victim if after_ms == LEAD_MS else self._frozen
-            fault = nemesis.pause(victim, self._rng.uniform(1.05, 3.0) * timeout_ms)
+            pause_ms = self._rng.uniform(1.05, 3.0) * timeout_ms
+            if after_ms == LEAD_MS:
+                self._frozen = victim
+                self._thaws_ms = self._scheduler.now_ms + after_ms + pause_ms
+            fault = nemesis.pause(victim, pause_ms)
         elif kind == "short pause":
             self._short_pauses.append(victim)
             fault = nemesis.pause(victim, self._rng.uniform(0.55, 1.0) * timeout_ms)
@@ -207,9 +214,14 @@ class ImpatientSimulation(Simulation):
 
         def give_up() -> None:
             if client.operations[0].ended_ms == 0:
-                client.give_up(closes=not (machine is self._frozen and machine.paused))
+                close = client.give_up()
+                if is_lost and self._scheduler.now_ms < self._thaws_ms:
+                    self._scheduler.at(self._thaws_ms + CLOSE_LAG_MS, close)
+                else:
+                    close()
                 self._scheduler.after(RECONNECT_MS, then)
 
+        is_lost = machine is self._frozen and machine.paused
         client = Pipeline(self.cluster, machine, [(key.name, words, self._level)], then)
         self._scheduler.after(timeout_ms, give_up)
         return client.operations[0]

@@ -96,15 +96,13 @@ class Pipeline:
         self._connection = machine.connect(self)
         self._connection.send(b"".join(encode_command(*line) for line in lines))
 
-    def give_up(self, closes: bool) -> None:
-        """Stops waiting for replies, and records the open operations as unknown.
-
-        Without `closes`, the connection stays open, as if the client's close had been lost on its way to the node.
+    def give_up(self) -> Callable[[], None]:
+        """Stops waiting for replies, and records the open operations as unknown. Returns the function that closes the
+        connection.
         """
         self._then = lambda: None
         self.disconnected(self._connection, "no answer in time")
-        if closes:
-            self._connection.close()
+        return self._connection.close
 
     def received(self, connection: Connection, data: bytes) -> None:
         self._replies.feed(data)

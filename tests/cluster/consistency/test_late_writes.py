@@ -1,6 +1,7 @@
-"""A write that its client has given up hides no later one, and one whose client closes at once is not lost (R22)."""
+"""A write that its client has given up hides no later one, and one whose client still reads is not lost (R22)."""
 
 import http.client
+import select
 import socket
 import time
 from contextlib import ExitStack
@@ -10,6 +11,8 @@ import redis
 from tests.cluster.conftest import Cluster, until
 from tests.server.fake import request
 
+PAUSE_S = 1.5
+MEMBERS = 50_000
 LATER = {("SET", "new"): "new", ("DEL",): None}
 
 
@@ -74,29 +77,49 @@ def shown(cluster, node, keys):
         return {key: client.execute_command("RW.AT", "all", "GET", key) for key in keys}
 
 
-@pytest.mark.parametrize("is_owner", [True, False])
-def test_a_node_that_was_stopped_applies_nothing_that_came_meanwhile(cluster, is_owner):
-    keys = keys_where(cluster, f"node{is_owner}", 8, lambda owners: (1 in owners) == is_owner and owners[0] != 1)
+def send_during_a_pause(cluster, stack, keys):
+    """Stops n1, and sends it a write of each key. Returns the connections, and that of the last write, which uses HTTP."""
     web = http.client.HTTPConnection("127.0.0.1", cluster.ports[1] + 1000, timeout=30)
+    stack.callback(web.close)
+    connections = [stack.enter_context(connect(cluster, 1)) for _ in keys[1::2]]
+    cluster.pause(1)
+    connections += [stack.enter_context(connect(cluster, 1)) for _ in keys[2::2]]  # These wait to be accepted.
+    for connection, key in zip(connections, keys[:-1], strict=True):
+        connection.sendall(request("SET", key, "old"))
+    web.request("PUT", f"/api/v1/kv/{keys[-1]}", b"old")
+    time.sleep(PAUSE_S)
+    return connections, web
+
+
+@pytest.mark.parametrize("is_owner", [True, False])
+def test_a_node_that_was_stopped_applies_nothing_of_the_clients_that_have_closed(cluster, is_owner):
+    keys = keys_where(cluster, f"node{is_owner}", 7, lambda owners: (1 in owners) == is_owner and owners[0] != 1)
     with ExitStack() as stack:
-        stack.callback(web.close)
-        reader, *connections = [stack.enter_context(connect(cluster, 1)) for _ in range(4)]
-        cluster.pause(1)
-        connections += [stack.enter_context(connect(cluster, 1)) for _ in range(3)]  # These wait to be accepted.
-        for connection, key in zip(connections, keys, strict=False):
-            connection.sendall(request("SET", key, "old"))
-        web.request("PUT", f"/api/v1/kv/{keys[-2]}", b"old")
-        reader.sendall(request("PING"))
-        time.sleep(2)
-        expected = write_again(cluster, 2, keys)
+        send_during_a_pause(cluster, stack, keys)
+    expected = write_again(cluster, 2, keys)
+    cluster.resume()
+    with cluster.client(
+        1
+    ) as client:  # Its write waits as long as the old ones, if it has connected before the end of the pause.
+        assert client.set("newer", "1")
+    until(lambda: clients_of(cluster, 1) <= 2, "the node has ended the old connections")
+    assert shown(cluster, 1, keys) == expected
+
+
+def clients_of(cluster, node):
+    with cluster.client(node) as client:
+        return client.info("clients")["connected_clients"]
+
+
+@pytest.mark.parametrize("is_owner", [True, False])
+def test_a_node_that_was_stopped_answers_the_clients_that_still_wait(cluster, is_owner):
+    keys = keys_where(cluster, f"waits{is_owner}", 7, lambda owners: (1 in owners) == is_owner)
+    with ExitStack() as stack:
+        connections, web = send_during_a_pause(cluster, stack, keys)
         cluster.resume()
-        assert [each.recv(100) for each in connections] == [b""] * 6
-        with pytest.raises(ConnectionError):
-            web.getresponse()
-        assert reader.recv(100) == b"+PONG\r\n"
-    with cluster.client(1) as client:
-        assert client.set(keys[-1], "newer"), "a new connection may write at once"
-    assert shown(cluster, 1, keys) == expected | {keys[-1]: "newer"}
+        assert [each.recv(100) for each in connections] == [b"+OK\r\n"] * 6
+        assert web.getresponse().status in (200, 201, 204)
+    assert shown(cluster, 1, keys) == dict.fromkeys(keys, "old")
 
 
 def give_up_sets(cluster, node, keys):
@@ -141,10 +164,10 @@ def test_no_write_waits_behind_one_whose_owner_was_killed(cluster):
 
 
 @pytest.mark.parametrize(
-    ("count", "ending"), [(1, "close"), (1_500, "close"), (30_000, "close without replies"), (30_000, "shut down")]
+    ("count", "ending"), [(1, "close"), (10, "close"), (30_000, "close without replies"), (30_000, "shut down")]
 )
 def test_a_client_that_closes_at_once_loses_nothing(cluster, count, ending):
-    """If a reply meets a closed socket, the client's own system discards what it has not sent. So a long pipeline avoids that."""
+    """A reply that meets a closed socket ends a long pipeline, so such a pipeline avoids that."""
     name = f"{count}{ending[-1]}"
     lines = [("INCR", name) if at % 10 == 0 else ("SET", f"{name}{at}", "v") for at in range(count)]
     lines = [("CLIENT", "REPLY", "OFF")] * (ending == "close without replies") + lines
@@ -157,3 +180,39 @@ def test_a_client_that_closes_at_once_loses_nothing(cluster, count, ending):
         keys = [line[1] for line in lines if line[0] == "SET"] or [name]
         until(lambda: client.get(name) == str(len(range(0, count, 10))) and client.exists(keys[-1]), "the last writes")
         until(lambda: client.exists(*keys) == len(keys), "all writes")
+
+
+@pytest.mark.parametrize("tag", ["", "{tag}"])
+@pytest.mark.parametrize("is_owner", [True, False])
+def test_a_loader_that_shuts_its_sending_side_during_a_long_command_gets_all_replies(cluster, is_owner, tag):
+    (name,) = keys_where(cluster, f"loaded{is_owner}", 1, lambda owners: (1 in owners) == is_owner)
+    name = f"{{{name}}}set" if tag else name
+    keys = [f"{name}:{number}" for number in range(100)]
+    lines = [("DEL", name), ("SADD", name, *map(str, range(MEMBERS))), *(("SET", key, "v") for key in keys)]
+    with connect(cluster, 1) as connection, connection.makefile("rb") as replies, cluster.client(2) as client:
+        connection.sendall(b"".join(request(*line) for line in lines))
+        assert replies.readline().startswith(b":")
+        time.sleep(0.25)  # The node has seen the client wait.
+        connection.shutdown(socket.SHUT_WR)
+        assert replies.read() == b":%d\r\n" % MEMBERS + b"+OK\r\n" * len(keys)
+        assert client.exists(*keys) == len(keys) and client.scard(name) == MEMBERS
+
+
+@pytest.mark.parametrize("reads", [False, True], ids=["replies are unread", "replies are read"])
+def test_the_rest_of_a_closed_pipeline_overwrites_no_later_write(cluster, reads):
+    keys = [f"piped{reads}:{number}" for number in range(100_000)]
+    data = b"".join(request("SET", key, "old") for key in keys)
+    again = keys[::500]
+    with cluster.client(2) as client:
+        before = clients_of(cluster, 1)
+        with connect(cluster, 1) as connection:
+            connection.setblocking(False)
+            timeout_s = time.monotonic() + 0.3
+            while time.monotonic() < timeout_s:
+                readable, writable, _ = select.select([connection] * reads, [connection] * bool(data), [], 0.01)
+                data = data[connection.send(data) :] if writable else data
+                assert not readable or connection.recv(1 << 20)
+        time.sleep(0.05)  # The writes that are under way are concurrent with the next ones.
+        assert all(client.set(key, "new") for key in reversed(again))
+        until(lambda: clients_of(cluster, 1) <= before, "the node has ended the connection")
+        assert shown(cluster, 1, again) == dict.fromkeys(again, "new")

@@ -5,7 +5,6 @@ from __future__ import annotations
 from itertools import count, islice
 
 import pytest
-from msgspec import structs
 from tests.core.nodes import Cluster, Heard
 from tests.core.outcomes import error, value
 from tests.core.roles import parts
@@ -151,20 +150,6 @@ def test_no_second_owner_can_stall_with_the_lease_of_a_repetition(what) -> None:
     b.store.loaded()
     pass_deadline(cluster)
     assert read(cluster, heard, c, 3) == b"new"
-
-
-@pytest.mark.parametrize("what", ["set", "delete"])
-def test_a_repetition_from_the_release_before_is_not_applied(what) -> None:
-    cluster, heard = Cluster(5), Heard()
-    (a, _, c), (x, _) = parts(cluster)
-    c.put(b"k", b"before", QUORUM, heard, 0)
-    cluster.pass_time(10)
-    send(x, what, heard, 1)
-    batch = x.forwarding.open[a.id]
-    batch.operations[0] = structs.replace(batch.operations[0], again=True)
-    cluster.run()
-    assert error(heard, 1).code == "UNKNOWN"
-    assert read(cluster, heard, c, 2) == b"before"
 
 
 def test_a_deletion_whose_owner_is_lost_does_not_delete_a_later_value() -> None:

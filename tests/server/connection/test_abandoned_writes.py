@@ -1,4 +1,4 @@
-"""A write that its client may have given up gets no new place in the order, wherever it has waited (R22)."""
+"""A write that its client has given up gets no new place in the order, wherever it has waited (R22)."""
 
 import pytest
 from tests.core.nodes import Cluster
@@ -36,9 +36,10 @@ class Client(Connection):
     def tell(self, line):
         self._later.append(lambda: self.session.receive(encoded(line)))
 
-    def close(self):
-        """Closes only its sending side, so that it still gets replies."""
+    def close(self, reads=True):
+        """Closes its sending side. Unless it `reads`, the next reply resets the connection."""
         self.has_closed = True
+        self.reads = reads
 
     @property
     def replies(self):
@@ -77,6 +78,7 @@ class Scene(Racing):
         self.wait(ms)
         self.frozen.clear()
         assert node.note_gap(self.now_ms, ms)
+        node.now.note_delay(ms)
 
     def last_value(self):
         self.wait(1_500)
@@ -146,18 +148,41 @@ def test_a_step_that_has_waited_within_its_run_does_not_replace_a_later_write(th
 
 
 @each_write
-@pytest.mark.parametrize("gives_up", [False, True])
-def test_the_time_behind_its_own_pipeline_counts_only_if_the_client_has_waited(line, gives_up):
+@pytest.mark.parametrize("closes_after_ms", [0, 300])
+@pytest.mark.parametrize("reads", [False, True], ids=["closes", "shuts down"])
+def test_a_write_behind_its_own_pipeline_is_dropped_only_if_a_reply_bounces(line, closes_after_ms, reads):
     scene = Scene()
     scene.unload()
     client = scene.send(scene.owner, f"GET k; {line}")
-    scene.wait(300 * gives_up)
-    client.close()
+    scene.wait(closes_after_ms)
+    client.close(reads)
     scene.wait(600)
     scene.load()
-    assert (scene.last_value() == "first") == gives_up
+    assert (scene.last_value() != "first") == reads
     assert client.replies[0] == "first"
-    assert str(client.replies[-1]).startswith("-TRYAGAIN") == gives_up
+    assert str(client.replies[-1]).startswith("-TRYAGAIN") != reads
+
+
+@pytest.mark.parametrize("reads", [False, True], ids=["closes", "shuts down"])
+def test_a_queued_write_is_dropped_only_if_a_reply_bounces(reads):
+    scene = Scene()
+    scene.unload(b"cold", scene.nodes)
+    client = scene.send(scene.owner, "SET cold 1; DEL k; SET k old")
+    scene.wait(300)
+    client.close(reads)
+    scene.load()
+    assert scene.last_value() == ("old" if reads else "first")
+
+
+def test_a_client_that_wants_no_replies_never_counts_as_waiting():
+    scene = Scene()
+    scene.unload()
+    client = scene.send(scene.owner, "PING; CLIENT REPLY OFF; APPEND k 1; GET k; APPEND k 2")
+    scene.wait(250)
+    client.close(reads=False)
+    scene.wait(150)
+    scene.load()
+    assert scene.last_value() == "first12"
 
 
 @pytest.mark.parametrize("through", ["owner", "node"])
@@ -199,7 +224,7 @@ def test_what_follows_a_dropped_write_is_dropped_too():
     scene = Scene()
     scene.unload()
     client = scene.send(scene.owner, "APPEND k old; GET k; SET free old")
-    client.close()
+    client.close(reads=False)
     scene.wait(700)
     scene.load()
     assert scene.last_value() == "first"
@@ -234,38 +259,50 @@ def test_a_move_that_has_taken_its_member_is_finished():
 
 @each_write
 @pytest.mark.parametrize("through", ["owner", "node"])
-def test_after_a_pause_an_old_connection_ends_at_its_first_write(line, through):
+@pytest.mark.parametrize("closes_after_ms", [0, 50, None], ids=["has closed", "its close follows", "waits"])
+def test_after_a_pause_an_old_connection_writes_only_if_it_stays_open(line, through, closes_after_ms):
     scene = Scene()
     node = getattr(scene, through)
     client = Client(scene, node)
     scene.pause(node, 1_200)
-    client.tell(f"GET k; {line}; GET k")
-    scene.until(lambda: client.is_closed)
-    assert client.replies in (["first"], ["first", "OK"]), "only MULTI has a reply"
-    assert scene.last_value() == "first"
+    client.tell(f"GET k; {line}")
+    scene.wait(closes_after_ms or 0)
+    client.has_closed = closes_after_ms is not None
+    assert (scene.last_value() == "first") == client.has_closed == client.is_closed
+    assert client.replies[0] == "first"
+    assert str(client.replies[-1]).startswith("-") == client.has_closed
 
 
-def test_after_a_pause_no_transaction_that_was_queued_before_is_executed():
+@pytest.mark.parametrize("closes", [False, True])
+def test_after_a_pause_a_transaction_that_was_queued_before_is_executed_only_if_its_client_is_there(closes):
     scene = Scene()
-    writer, reader = scene.send(scene.node, "MULTI; SET k old"), scene.send(scene.node, "MULTI; GET k")
+    client = scene.send(scene.node, "MULTI; SET k old")
     scene.wait(20)
     scene.pause(scene.node, 1_200)
-    writer.tell("EXEC")
-    reader.tell("EXEC")
-    assert scene.last_value() == "first"
-    assert writer.is_closed and reader.replies[-1] == ["first"] and not reader.is_closed
+    client.tell("EXEC")
+    client.has_closed = closes
+    assert scene.last_value() == ("first" if closes else "old")
 
 
 @each_write
-def test_after_a_pause_a_write_that_still_waits_is_refused(line):
+@pytest.mark.parametrize("through", ["owner", "node"])
+@pytest.mark.parametrize("pause_ms", [1_200, 4_000])
+@pytest.mark.parametrize("closes", [False, True])
+def test_after_a_pause_a_write_that_still_waits_is_refused_only_if_its_client_has_closed(
+    line, through, pause_ms, closes
+):
     scene = Scene()
+    node = getattr(scene, through)
     scene.unload()
-    client = scene.send(scene.owner, line)
+    client = scene.send(node, line)
     scene.wait(20)
-    scene.pause(scene.owner, 1_200)
+    client.has_closed = closes
+    if through == "node" and not closes:
+        scene.load()  # Only the client's node is slow, and the owner's answer waits for it.
+    scene.pause(node, pause_ms)
     scene.load()
-    assert scene.last_value() == "first"
-    assert client.is_closed or "TRYAGAIN" in str(client.replies[-1])
+    assert (scene.last_value() == "first") == closes, client.replies
+    assert str(client.replies[-1]).startswith("-") == closes, client.replies
 
 
 def test_after_a_pause_a_set_is_not_written_again_above_a_later_one():
@@ -281,7 +318,7 @@ def test_after_a_pause_a_set_is_not_written_again_above_a_later_one():
     assert scene.client(others[0])("SET k new") == "OK"
     for link, wire in held:
         link.wire[:0] = wire
-    scene.owner.now.note_delay(2_000)  # Its deadlines are as long as after a real pause.
+    client.close()
     scene.pause(scene.owner, 1_200)
     assert scene.last_value() == "new"
     assert client.replies[0].startswith("-UNKNOWN")

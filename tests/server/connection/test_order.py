@@ -5,7 +5,7 @@ from tests.server.connection.wires import Site
 from tests.server.racing import encoded, parsed, script
 
 from ringwise.core.errors import UnknownOutcome
-from ringwise.server.connection.patience import WAITING_MS
+from ringwise.server.connection.patience import HOLD_MS, WAITING_MS
 from ringwise.server.connection.pipeline import CLOSED_CHECK_MS, CLOSED_WAIT_MS
 
 GROUPED = "RW.BUCKET CREATE group GROUPED yes; SELECT group"
@@ -134,9 +134,10 @@ def left_amid_a_wait(line):
         wire(command)
     site.node.now.now_ms += 2 * WAITING_MS
     site.node.peers.timers.run()
-    wire.has_closed = True
+    wire.has_closed, wire.reads = True, False
     site.node.release(0)
     assert parsed(wire.settle()) == [1]
+    site.node.pass_time(HOLD_MS)
     site.begun()
     return site, wire
 

@@ -4,6 +4,7 @@ import pytest
 from tests.server.connection.wires import Site, fields_in
 from tests.server.racing import encoded, parsed
 
+from ringwise.server.connection.patience import FRESH_MS, HOLD_MS
 from ringwise.server.connection.window import WINDOW_MIN
 
 # The keys are those that reach the node before it has answered anything.
@@ -169,27 +170,64 @@ def test_client_list_names_the_last_command_and_its_time(line, command):
 
 
 @pytest.mark.parametrize("line", ["NONSENSE; GET a; SET a 1; GET b", "GET a; MULTI; NONSENSE; SET a 1; EXEC"])
-def test_after_a_pause_an_old_connection_is_served_until_its_first_write(line):
+@pytest.mark.parametrize("closes", [False, True])
+def test_after_a_pause_the_first_write_of_an_old_connection_waits_for_its_close(line, closes):
     site = Site()
     wire = site.open()
-    site.node.now.note_standstill(10, 100)
+    site.node.now.note_standstill(10, 1_000)
     site.node.now.now_ms = 20
-    assert wire(line) and wire.is_closed
-    assert site.begun() == "a" and site.clients.reset_after_pause == 1
-    assert site.open()("SET a 1") == ["OK"]
+    replies = wire(line)
+    assert site.begun() == "a"
+    assert site.open()("SET new 1") == ["OK"]
+    wire.has_closed = closes
+    site.node.pass_time(HOLD_MS)
+    replies += wire.rest()
+    assert len(replies) == len(line.split(";")) and wire.is_closed == closes
+    assert str(replies[-1]).startswith("-TRYAGAIN") == closes
+    assert closes or wire("SET a 2") == ["OK"], "it waits only once"
 
 
 @pytest.mark.parametrize("line", ["SET b 1; GET b", "INCR b; INCR b"])
-def test_a_client_that_has_waited_and_left_writes_nothing_more(line):
+@pytest.mark.parametrize("reads", [False, True])
+def test_a_client_that_has_waited_and_closed_writes_more_only_if_it_takes_its_reply(line, reads):
     site = Site(delay=True)
     wire = site.open()
     wire("INCR a")
     site.node.now.now_ms += 200
     site.node.peers.timers.run()
-    wire.has_closed = True
+    wire.has_closed, wire.reads = True, reads
     assert wire.rest() == [1] and site.begun() == "a"
-    assert [reply[:9] for reply in wire(line)] == ["-TRYAGAIN"] * 2
-    assert wire.is_closed and site.begun() == ""
+    assert wire(line) == [] and site.begun() == ""
+    site.node.pass_time(HOLD_MS)
+    assert [str(reply).startswith("-TRYAGAIN") for reply in wire.rest()] == [not reads] * 2
+    assert bool(site.begun()) == reads != wire.is_closed
+
+
+@pytest.mark.parametrize("has_waited", [False, True], ids=["one read", "many reads"])
+@pytest.mark.parametrize("age_ms", [FRESH_MS - 1, FRESH_MS])
+def test_a_pipeline_whose_replies_bounce_goes_on_only_while_it_is_fresh(age_ms, has_waited):
+    site = Site(delay=True)
+    wire = site.open()
+    sets = [f"SET key{number} 1" for number in range(3 * WINDOW_MIN)]
+    wire(";".join(sets[:WINDOW_MIN] if has_waited else sets))
+    wire.has_closed, wire.reads = True, False
+    site.node.now.now_ms += age_ms
+    wire.rest()
+    if has_waited:
+        wire.session.receive(encoded(";".join(sets[WINDOW_MIN:])), has_waited)
+    site.node.pass_time(HOLD_MS * (age_ms == FRESH_MS))
+    wire.rest()
+    assert len(site.begun().split()) == (len(sets) if age_ms < FRESH_MS else WINDOW_MIN)
+
+
+@pytest.mark.parametrize("line", ["SET a 1", "INCR a; SET b 1", "MULTI; INCR a; EXEC", "SET a 1; RPUSH q 1"])
+def test_a_client_that_has_shut_its_sending_side_gets_all_replies_before_the_end(line):
+    wire = Site(delay=True).open()
+    replies = wire(line)
+    wire.has_closed = True
+    assert wire.session.hung_up() and not (wire.reading or wire.is_closed)
+    assert replies + wire.rest() == one_by_one(line)
+    assert wire.is_closed or (wire.reading and not wire.session.hung_up())
 
 
 def test_queued_writes_run_after_their_connection_is_closed_and_then_its_permit_is_free():
@@ -209,9 +247,12 @@ def test_after_a_pause_a_write_behind_an_update_is_not_queued():
     site = Site(delay=True)
     wire = site.open()
     wire("INCR a")
-    site.node.now.note_standstill(10, 100)
+    site.node.now.note_standstill(10, 1_000)
     site.node.now.now_ms = 20
-    assert wire("INCR a; EXEC") + wire.rest() == [1] and wire.is_closed and site.begun() == "a"
+    wire.has_closed = True
+    assert wire("INCR a") + wire.rest() == [1]
+    site.node.pass_time(HOLD_MS)
+    assert wire.rest()[0].startswith("-TRYAGAIN") and wire.is_closed and site.begun() == "a"
 
 
 def test_the_commands_of_a_transaction_are_queued_while_its_exec_waits_for_earlier_ones():

@@ -200,7 +200,7 @@ class ForwardedWrite(msgspec.Struct, array_like=True, frozen=True, tag=1):
     stamp: int  # of the sender, when it took the write
     write: WriteSpec
     blind: bool  # a plain SET: replaces all versions that its coordinator has
-    again: bool = False  # Only a node of 0.8.0 sets this, for a write that it has sent to another owner before (T6).
+    again: bool = False  # unused; it keeps the positions of the later fields
     bucket: int = 0
 
 

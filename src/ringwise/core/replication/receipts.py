@@ -18,7 +18,6 @@ from functools import partial
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import EACH, LOCAL, MAJORITY, RAISED_LOCAL_QUORUM, RAISED_QUORUM, Level
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Busy, Cause, Failure, QuorumNotReached, UnknownOutcome, as_unknown
@@ -156,14 +155,6 @@ class Receipts(NodeProtocol):
         owners = topology.local[slot] if topology.spans_datacenters else topology.serving[slot]
         return bool(topology.distances and owners) and topology.nearest[slot][0] != owners[0]
 
-    def without_effect(self, step: StepWithReceipt) -> StepWithReceipt:
-        """Returns a copy of the step that has the same receipt but runs nothing, and so only asks for the outcome.
-
-        Nodes of release 0.8.0 do not understand such a copy. While the cluster may have such nodes, the result is the
-        unchanged step (T6).
-        """
-        return structs.replace(step, step=ABANDON) if self._topology.allows(Format.ABANDONED_WRITES) else step
-
     def show(self, sink: Sink, index: int, before: bytes, after: bytes) -> None:
         """Passes a key's records from before and after an update to the sink.
 
@@ -212,7 +203,7 @@ class _Forwarded(Sink):
 
     def _try_again(self, index: int) -> None:
         self._only_asks |= self._step.is_repeated and self._sink.is_abandoned(index)
-        self._forward(self._receipts.without_effect(self._step) if self._only_asks else self._step, self)
+        self._forward(structs.replace(self._step, step=ABANDON) if self._only_asks else self._step, self)
 
     def replied(self, index: int, reply: bytes) -> None:
         self._receipts.end(self)

@@ -14,6 +14,7 @@ from itertools import islice, takewhile
 from msgspec import Struct
 
 from ringwise.server.connection.clients import Client
+from ringwise.server.connection.permit import DROPPED
 from ringwise.server.connection.reply_batch import ReplyBatch
 from ringwise.server.connection.waves import DELETES
 from ringwise.server.execute.call import CommandTable
@@ -76,8 +77,15 @@ class KeyQueues(dict[bytes, deque[QueuedWrite]]):
         return write.is_due and updating.isdisjoint(write.keys) and all(self[key][0] is write for key in write.keys)
 
     def _start(self, client: Client, table: CommandTable, queue: deque[QueuedWrite]) -> None:
-        """Starts the first write of a key's queue. If possible, the due writes behind it run with it in one shared step."""
+        """Starts the first write of a key's queue. If possible, the due writes behind it run with it in one shared step.
+
+        The write is refused if its client has left (R22).
+        """
         first = queue[0]
+        if client.permit.patience.has_left:
+            self._remove(first)
+            first.batch.fill(first.index, DROPPED)
+            return
         due = takewhile(lambda each: each.is_due and each.may_share and len(each.keys) == 1, queue)
         lines = [each.line for each in islice(due, COMMANDS_MAX)]
         if len(lines) > 1 and (step := shared_step(client, table, lines, 0)):

@@ -1,8 +1,13 @@
-"""Tells whether a client may have given up its writes (R22). Such a client may write the same keys again through another node.
+"""Tells whether a client has given up its writes (R22). Such a client may write the same keys again through another node.
 
-    the node has stood still          ─▶ what the client sent before is abandoned, and so is what its connection brings next
-    the client waits, and then closes ─▶ all that it has sent is abandoned
-    the client closes at once         ─▶ its writes go on, unless one of them has to wait for half a request timeout
+Only a client that has closed its connection has given up. But a close looks like that of a loader, which shuts its sending side
+and still reads. The two differ when a reply reaches them: the system of a client that is gone resets the connection.
+
+    the client has closed, and its write …
+    … has waited while the client was there, or for half a request timeout ─▶ the write is abandoned
+    … was sent before or during a pause of this node ───────────────────────▶ it is abandoned, with all that follows
+    … has not begun, because it waits behind the client's own commands ─────▶ it is held while their replies travel,
+                                                                              and abandoned after a reset
 
 Invariant: a delay of this node never makes a client that has closed at once look like one that has waited. The node has to
 have seen the connection open during the wait.
@@ -12,67 +17,182 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
+from typing import NamedTuple, Protocol
 
+from ringwise.server.connection.transport import OPEN, RESET, SHUT
 from ringwise.server.node_interface import Node
 
 WAITING_MS = 100  # A client that is still connected after so long without a reply waits for one.
+FRESH_MS = 100  # For so long after they have arrived, commands begin even if their client is gone.
+HOLD_MS = 100  # A close follows its data within this time, and a reset follows the reply that has caused it.
 UNHEALTHY_TIMEOUTS = 0.5  # No write waits for so many request timeouts in a healthy cluster.
 
 
-class Patience:
-    """Tells whether the client of one connection or HTTP request has given up waiting for its writes (R22).
+class Replies(Protocol):
+    """The replies of a connection (reply_queue.py)."""
 
-    The connection has existed since `opened_ms` at the earliest. `answered_ms` returns the time at which one of its commands
-    has last ended.
+    @property
+    def flushed_ms(self) -> float: ...
+    @property
+    def muted(self) -> float: ...
+
+
+class _OneAtATime(NamedTuple):
+    """The replies of a connection without a pipeline."""
+
+    flushed_ms: float = -inf
+    muted: float = 0
+
+
+class Patience:
+    """Judges the client of one connection, which has existed since `opened_ms` at the earliest.
+
+    `client_end` looks at the socket, and returns OPEN, SHUT or RESET.
     """
 
-    __slots__ = ("_answered_ms", "_has_closed", "_limit_ms", "_node", "_now", "_opened_ms", "has_left", "is_waiting")
+    __slots__ = (
+        "_client_end",
+        "_ends_with",
+        "_held_until_ms",
+        "_is_probed",
+        "_limit_ms",
+        "_node",
+        "_now",
+        "_replies",
+        "_seen_open_ms",
+        "fresh_until_ms",
+        "has_left",
+        "is_waiting",
+    )
 
     def __init__(
-        self,
-        node: Node,
-        opened_ms: float,
-        has_closed: Callable[[], bool],
-        answered_ms: Callable[[], float] = lambda: -inf,
+        self, node: Node, opened_ms: float, client_end: Callable[[], int], replies: Replies | None = None
     ) -> None:
         self._node = node
         self._now = node.now
-        self._opened_ms = opened_ms
-        self._has_closed = has_closed
+        self._client_end = client_end
+        self._replies = replies or _OneAtATime()
         self._limit_ms = UNHEALTHY_TIMEOUTS * node.config.request_timeout_ms
-        self._answered_ms = answered_ms
+        self._seen_open_ms = opened_ms  # Pauses that ended before this time do not concern the connection.
+        self._held_until_ms = 0.0  # No write begins until then. It is 0 without a hold.
+        self._ends_with = (
+            RESET  # This state of the socket, or a worse one, means after the hold that the client has left.
+        )
+        self._is_probed = False  # A reply has tested whether a client that has closed still reads.
+        self.fresh_until_ms = -inf  # The commands that wait need no look at the socket until then.
         self.is_waiting = False  # The client was seen to wait for its next reply.
         self.has_left = False  # The client has given up, so none of its writes may begin any more.
 
-    @property
-    def may_bring_old_requests(self) -> bool:
-        """Returns whether what arrives now may have been sent before or during a pause of this node."""
-        now = self._now
-        return now.now_ms < now.old_input_until_ms and self._opened_ms < now.pause_ended_ms
+    # What happens on the connection.
+
+    def note_input(self) -> None:
+        """Notes that commands have just arrived, and that no earlier ones wait to begin."""
+        # hot path
+        if not (self.has_left or self._held_until_ms):
+            self.fresh_until_ms = self._now.now_ms + FRESH_MS
 
     def watch(self, began_ms: float) -> None:
         """Sets `is_waiting` if the client is still connected after `WAITING_MS` without a reply. `began_ms` is the time at
         which its commands began.
         """
-        if not self.is_waiting and self._now.now_ms - max(began_ms, self._answered_ms()) >= WAITING_MS:
-            self.is_waiting = not self._has_closed()
+        if not self.is_waiting and self._now.now_ms - max(began_ms, self._replies.flushed_ms) >= WAITING_MS:
+            self.is_waiting = not self._wants_no_replies and self._client_end() == OPEN
+
+    def note_reply(self) -> None:
+        """Notes that a client that `is_waiting` gets a reply. If it has closed, the reply tests whether it still reads."""
+        if self._client_end() == OPEN:
+            self.is_waiting = False
+        elif not self._is_probed:
+            self._probe()
 
     def end_wait(self) -> None:
-        """Notes that the client's wait for a reply is over. If the client was seen to wait and has closed its connection
-        since, it counts as having given up (`has_left`).
+        """Notes that the client's wait is over without a reply. If it has closed during the wait, it has left."""
+        if self.is_waiting and not self._is_probed:
+            self._leave_if(SHUT)
+            self.is_waiting = False
+
+    def note_refusal(self, began_ms: float) -> None:
+        """Notes that writes from `began_ms` were refused without a reply, and are to begin again unless they are abandoned."""
+        if self.has_given_up(began_ms):
+            self._leave_if(SHUT)
+
+    # Writes that have not begun.
+
+    def is_in_doubt(self) -> bool:
+        """Returns whether the next write has to ask `delay_ms` before it begins."""
+        return bool(self.has_left or self._held_until_ms or self._may_be_old() or self._stale_end() != OPEN)
+
+    def delay_ms(self, *, expects_reply: bool = False) -> float:
+        """Returns how long the next write has to wait before it asks again. At 0, it begins, unless the client `has_left`.
+
+        `expects_reply` says that the reply to an earlier command is still to be sent, and can test the client.
         """
-        self.has_left |= self.is_waiting and self._has_closed()
-        self.is_waiting = False
+        if self._may_be_old():
+            self._seen_open_ms = self._now.now_ms
+            self._hold(SHUT)
+        self._end_hold()
+        if not (self.has_left or self._held_until_ms) and (end := self._stale_end()) != OPEN:
+            if end == RESET:
+                self._leave_if(RESET)
+            elif self.is_waiting and expects_reply:
+                return HOLD_MS
+            elif self.is_waiting:
+                self.end_wait()
+            elif not self._is_probed and self._replies.flushed_ms > -inf:
+                self._probe()
+        return 0.0 if self.has_left else max(0.0, self._held_until_ms - self._now.now_ms)
+
+    def _may_be_old(self) -> bool:
+        """Returns whether the next write may have been sent before or during a pause that the client has not outlasted."""
+        now = self._now
+        is_near = now.now_ms < now.old_input_until_ms or self.fresh_until_ms < now.pause_ended_ms
+        return is_near and self._seen_open_ms < now.pause_ended_ms
+
+    def _stale_end(self) -> int:
+        """Returns the state of the client's end if that matters for the commands that wait, and otherwise OPEN."""
+        return OPEN if self._now.now_ms < self.fresh_until_ms or self._wants_no_replies else self._client_end()
+
+    @property
+    def _wants_no_replies(self) -> bool:
+        return self._replies.muted == inf
+
+    def _probe(self) -> None:
+        self._is_probed = True
+        self._hold(self._ends_with if self._held_until_ms else RESET)
+
+    def _hold(self, ends_with: int) -> None:
+        self._held_until_ms = self._now.now_ms + HOLD_MS
+        self._ends_with = ends_with
+        self.fresh_until_ms = -inf
+
+    def _end_hold(self) -> None:
+        if 0 < self._held_until_ms <= self._now.now_ms:
+            self._held_until_ms = 0.0
+            self._leave_if(self._ends_with)
+            self.is_waiting &= not self._is_probed
+
+    def _leave_if(self, end: int) -> None:
+        if self._client_end() >= end:
+            self.has_left = True
+            self.fresh_until_ms = -inf
+
+    # Writes that have begun.
 
     def has_given_up(self, began_ms: float) -> bool:
-        """Returns whether the client may have given up a write that began at `began_ms`. That is so if the client has closed
-        its connection after a wait, or if this node has paused since the write began.
+        """Returns whether the client has given up a write that began at `began_ms`.
+
+        The answer does not bind the connection's later writes, because this write may be running already, and succeed.
         """
         # hot path
         now = self._now
-        if self.is_waiting or (now.now_ms - began_ms > self._limit_ms and self._has_waited_long(began_ms)):
-            self.has_left |= self._has_closed()
-        return self.has_left or began_ms < now.pause_ended_ms
+        if self.is_waiting:
+            self._end_hold()
+        has_waited = (
+            self.is_waiting
+            or began_ms < now.pause_ended_ms
+            or (now.now_ms - began_ms > self._limit_ms and self._has_waited_long(began_ms))
+        )
+        return self.has_left or (has_waited and self._client_end() != OPEN)
 
     def _has_waited_long(self, began_ms: float) -> bool:
         """Returns whether a write that began at `began_ms` has waited for longer than any write does in a healthy cluster.
@@ -81,6 +201,6 @@ class Patience:
         was slow or paused.
         """
         now = self._now
-        since_ms = self._node.long_steps.any_since_ms(max(began_ms, self._answered_ms()))
+        since_ms = self._node.long_steps.any_since_ms(max(began_ms, self._replies.flushed_ms))
         is_long = now.now_ms - since_ms > self._limit_ms * now.slowness
         return is_long and not now.was_paused_since(since_ms, self._limit_ms)

@@ -9,12 +9,12 @@
 The hot path is `GET`, and `SET` with at most an expiry. It creates no object for an operation: the batch is the sink, and the
 index is its slot.
 
-The connection ends at the first write that its client may have given up (R22, patience.py).
+The connection ends at the first write that its client has given up (R22, patience.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Callable, Container
 from functools import partial
 
 from ringwise.core.cluster.ring import HASHTAG, tag_of
@@ -83,6 +83,7 @@ class Pipeline:
         "_admission",
         "_backlog",
         "_client",
+        "_held",
         "_patience",
         "_reading",
         "_replies",
@@ -110,6 +111,7 @@ class Pipeline:
         self._value_max = client.node.config.value_bytes_max
         self._waves = Waves(table.role_in)
         self.queued = KeyQueues()
+        self._held: set[Callable[[], None]] = set()  # These go on with the writes when their delay is over.
         self._unshared = 0  # So many commands run one by one, because their shared step was refused.
 
     @property
@@ -136,7 +138,7 @@ class Pipeline:
         client = self._client
         now = client.now
         now_ms = now.now_ms
-        if self._patience.has_left or now_ms < now.old_input_until_ms:
+        if now_ms >= self._patience.fresh_until_ms or now_ms < now.old_input_until_ms:
             requests = self._before_abandoned_write(requests)
             if not requests:
                 return
@@ -367,20 +369,33 @@ class Pipeline:
     def _before_abandoned_write(self, requests: list[Request]) -> list[Request]:
         """Returns the requests before the first write that the client may have given up, and moves the others to the backlog.
 
-        If that write is the first request, the connection ends. A client that is still there takes this for a restart of the
-        node.
+        If that write is the first request, it waits until the node can tell. The connection ends if the client has left.
         """
-        patience = self._patience
-        if not (patience.has_left or patience.may_bring_old_requests):
+        if not self._patience.is_in_doubt():
             return requests
         count = next((at for at, line in enumerate(requests) if self._may_write(line)), len(requests))
+        is_held = not count and self._holds_writes(self._backlog.resume_later)
+        if not (count or is_held or self._patience.has_left):
+            return requests
         self._backlog.put_back(requests[count:])
-        if not count and patience.has_left:
+        if not (count or is_held):
             self._client.permit.drop()
-        elif not count:
-            self._client.clients.reset_after_pause += 1
-            self._replies.end_with(b"")
         return requests[:count]
+
+    def _holds_writes(self, go_on: Callable[[], None]) -> bool:
+        """Returns whether the connection's writes have to wait until the node can tell whether the client has left. If so,
+        `go_on` is called after that wait.
+        """
+
+        def end() -> None:
+            self._held.discard(go_on)
+            self._client.transport.later(go_on)
+
+        delay_ms = self._patience.delay_ms(expects_reply=bool(self._updating) or self._replies.is_dirty)
+        if delay_ms and go_on not in self._held:
+            self._held.add(go_on)
+            self._client.node.after(delay_ms, end)
+        return bool(delay_ms)
 
     def _may_write(self, line: Request) -> bool:
         command, _ = self._table.innermost(line)
@@ -413,7 +428,7 @@ class Pipeline:
         is_in_special_mode = self._replies.muted or client.subscriber.topics or client.multi.queue is not None
         if ALL_KEYS in self._updating or is_in_special_mode:
             return False
-        if self._patience.has_left or self._patience.may_bring_old_requests:
+        if self._patience.is_in_doubt():
             return False
         keys = keys_to_queue(client, self._table, line)
         if not keys or any(key in self._reading or (HASHTAG in key and tag_of(key) in self._updating) for key in keys):
@@ -424,9 +439,11 @@ class Pipeline:
 
     def next_wave(self) -> None:
         """Starts the queued writes whose earlier commands are answered by now. Queued writes have left the backlog, so they
-        run even if the client has gone; a timer then calls this method again.
+        outlast their connection; a timer then calls this method again.
         """
         client = self._client
+        if self.queued and self._patience.is_in_doubt() and self._holds_writes(self.next_wave):
+            return
         self._waves.go_on()
         self.queued.go_on(client, self._table)
         if client.transport.gone and self.queued and client.now.wall_ms < client.activity.active_ms + CLOSED_WAIT_MS:
@@ -459,6 +476,7 @@ class Pipeline:
             return
         if replies is None:
             self._unshared = step.count
+            self._patience.note_refusal(began_ms)
         else:
             batch = self._take_batch(step.count, began_ms)
             for index, reply in enumerate(replies):

@@ -27,7 +27,7 @@ from ringwise.server.connection.redirector import Redirector
 from ringwise.server.connection.redirects import Redirects
 from ringwise.server.connection.reply_queue import ReplyQueue
 from ringwise.server.connection.slow_commands import log_slow_batch
-from ringwise.server.connection.transport import Transport
+from ringwise.server.connection.transport import OPEN, RESET, Transport
 from ringwise.server.execute.call import CommandTable
 from ringwise.server.node_interface import Node
 from ringwise.server.transactions.multi import QUEUED
@@ -55,8 +55,7 @@ class Session:
     reads too slowly, and `resume_writing` when the client catches up. The node calls `flush`. transport.py describes the
     functions that the shell gives.
 
-    `has_closed` tells whether the client has closed, even if its last requests are unread. The connection may have existed
-    since `opened_ms`, which is the present time by default.
+    The connection may have existed since `opened_ms`, which is the present time by default.
     """
 
     __slots__ = (
@@ -94,7 +93,7 @@ class Session:
         local_address: str = "",
         abort: Callable[[], None] | None = None,
         unsent_bytes: Callable[[], int] = lambda: 0,
-        has_closed: Callable[[], bool] = lambda: False,
+        client_end: Callable[[], int] = lambda: OPEN,
         opened_ms: float | None = None,
     ) -> None:
         self._table = table
@@ -113,6 +112,7 @@ class Session:
             pause_reading=pause_reading,
             resume_reading=resume_reading,
             unsent_bytes=unsent_bytes,
+            client_end=client_end,
             report=clients.report,
         )
         order = Order()
@@ -123,7 +123,7 @@ class Session:
         )
         self._window = replies.window
         opened_ms = node.now.now_ms if opened_ms is None else opened_ms
-        self._patience = Patience(node, opened_ms, has_closed, lambda: replies.flushed_ms)
+        self._patience = Patience(node, opened_ms, client_end, replies)
         self._permit = Permit(self._admission, self._patience, self._backlog, replies, order, table.innermost)
         redirects = Redirects() if self.may_redirect else None
         self.client = Client(
@@ -169,8 +169,11 @@ class Session:
         client = self.client
         return not (self._replies.batches or self._backlog or client.subscriber.topics or client.id in self._monitors)
 
-    def receive(self, data: bytes) -> None:
-        """Parses bytes from the client, and starts the commands in them. Commands that cannot begin yet go to the backlog."""
+    def receive(self, data: bytes, has_waited: bool = False) -> None:
+        """Parses bytes from the client, and starts the commands in them. Commands that cannot begin yet go to the backlog.
+
+        `has_waited` says that the bytes may have waited in the socket, because the last read could not take all.
+        """
         # hot path
         transport = self._transport
         if transport.closing:
@@ -178,6 +181,8 @@ class Session:
         parser = self._parser
         backlog = self._backlog
         requests = parser.feed(data)
+        if not (has_waited or backlog):
+            self._patience.note_input()
         if self._monitors:
             show_to_monitors(self.client, self._table, requests, backlog)
         admission = self._admission
@@ -208,8 +213,6 @@ class Session:
         replies = self._replies
         transport = self._transport
         batch = replies.begin_flush()
-        if self._patience.is_waiting:
-            self._patience.end_wait()
         if batch is not None:
             if batch.began_ms <= self._slow_log.before_ms and self._slow_log.is_slow(batch.began_ms):
                 log_slow_batch(self.client, self._table, batch)
@@ -221,6 +224,8 @@ class Session:
             return
         else:
             data = self._take_ready()
+        if self._patience.is_waiting and (data or not replies.batches):
+            self._patience.note_reply()
         if batch is not None or not replies.batches:
             admission = self._admission
             if admission.is_counting:
@@ -249,12 +254,19 @@ class Session:
 
     def hung_up(self) -> bool:
         """Notes that the client has closed its sending side. Returns whether the connection has to stay open, because
-        commands still wait in the backlog and no command is blocked.
+        commands wait in the backlog, or the client can still take its replies. A blocked command keeps no connection open.
         """
-        if not self._backlog or self._replies.blocked is not None:
+        transport = self._transport
+        if self._replies.blocked is not None:
             return False
-        self._permit.note_hang_up()
-        self._update_reading()
+        if self._backlog:
+            self._permit.note_hang_up()
+            self._update_reading()
+            return True
+        if not (self._replies.batches or transport.unsent_bytes()) or transport.client_end() == RESET:
+            return False
+        self._replies.end_with(b"")
+        transport.set_reading(False)
         return True
 
     def closed(self) -> None:

@@ -13,6 +13,9 @@ from ringwise.core.fibers import Cancelled, wait
 
 T = TypeVar("T")
 
+# The states of the client's end: it may send more; it has closed at least its sending side; it takes no replies either.
+OPEN, SHUT, RESET = range(3)
+
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class Transport:
@@ -27,6 +30,7 @@ class Transport:
     pause_reading: Callable[[], None]
     resume_reading: Callable[[], None]
     unsent_bytes: Callable[[], int]  # So much of what was written still waits for the client.
+    client_end: Callable[[], int]  # It is OPEN, SHUT or RESET, even while the client's last requests are unread.
     report: Callable[[Exception, str], None]  # It logs a mistake of the program, with the address of the client.
     is_reading: bool = field(default=True, init=False)
     is_congested: bool = field(default=False, init=False)  # The client does not read its replies.

@@ -564,7 +564,6 @@ def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
             "pubsubshard_channels": count_in_use(call, SHARD_CHANNEL),
             "pubsub_messages_dropped": node.pubsub.dropped,
             "client_output_buffer_limit_disconnections": clients.slow_subscribers,
-            "disconnections_after_pause": clients.reset_after_pause,
             "tracking_total_keys": len(node.tracking.entries),
             "tracking_total_items": node.tracking.items,
             "tracking_total_prefixes": len(node.tracking.prefixes),
