@@ -45,8 +45,10 @@ def start_error(error: Exception, directory: Path, name: str) -> StartError:
     for number, remedy in _REMEDIES.items():
         if os.strerror(number).lower() in str(error).lower():  # uvloop writes it in lower case.
             return StartError(f"{error}: {remedy.format(directory)}")
+    if isinstance(error, OSError) or os.strerror(errno.EIO) in str(error):
+        return StartError(f"{error}: check the disk of {directory}")
     if not isinstance(error, DataLost | TopologyDamaged | PaxosStateDamaged):
-        return StartError(f"{error}: check the disk of {directory}" if isinstance(error, OSError) else str(error))
+        return StartError(str(error))
     name = name or summary_of(directory).name or "NAME"
     is_log = isinstance(error, LogMissing | LogDamaged)
     last = f"go on without the last writes: ringwise recover --data-dir {directory}" if is_log else "restore a backup"

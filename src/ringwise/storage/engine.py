@@ -58,7 +58,7 @@ class FlushWriter(Protocol):
         """
 
     def abort(self) -> None:
-        """Gives up the flush, and removes everything that it has written."""
+        """Gives up the flush, and removes its files, unless the engine may need them after a failed `finish`."""
 
 
 class Engine(Protocol):

@@ -91,6 +91,10 @@ class FlushFailed(StorageError):
         return any(word in str(self) for word in ("Corruption", "MDB_CORRUPTED", "MDB_PAGE_NOTFOUND"))
 
 
+class EngineStopped(FlushFailed):
+    """A storage engine takes no more writes until the node is restarted (S3)."""
+
+
 class ReadFailed(StorageError, RowsUnreadable):
     """The engine could not read a record: a block is damaged, or the disk does not answer."""
 

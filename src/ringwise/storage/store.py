@@ -35,7 +35,7 @@ from ringwise.core.status_conditions import Conditions
 from ringwise.storage.bulk.ingestion import Ingestion, StorePort
 from ringwise.storage.disk import Disk, StartSync
 from ringwise.storage.engine import Engine, Worker
-from ringwise.storage.errors import FlushFailed, WritingEnded
+from ringwise.storage.errors import EngineStopped, FlushFailed, WritingEnded
 from ringwise.storage.integrity.healing import Healing
 from ringwise.storage.log.commitlog import CommitLog, SyncMode
 from ringwise.storage.log.replay import Replay
@@ -850,7 +850,9 @@ class Store(Records, StoreLog):
             self._flush_retry_ms = self._clock_ms() + RETRY_MS
             self._checkpoints.fail(error)
             self._drops.end_reclaiming(False)
-            if not (isinstance(error, FlushFailed) and error.is_damage):
+            if isinstance(error, EngineStopped):
+                self._engine_stopped(error)
+            elif not (isinstance(error, FlushFailed) and error.is_damage):
                 self.conditions.set(
                     "flush_failed",
                     f"what is in memory cannot be flushed to disk: {error}",
@@ -968,7 +970,14 @@ class Store(Records, StoreLog):
                 self._log.end_segment()
                 self._flush_due = True
 
+    def _engine_stopped(self, error: EngineStopped) -> None:
+        if all(each.name != "engine_stopped" for each in self.conditions.all()):  # The first error has the cause.
+            self.conditions.set("engine_stopped", str(error), "mend the cause, then start this node again", severe=True)
+
     def _space_kept(self, error: BaseException) -> None:
+        if isinstance(error, EngineStopped):
+            self._engine_stopped(error)
+            return
         self.conditions.set(
             "space_kept",
             f"the space of removed records cannot be given back: {error}",

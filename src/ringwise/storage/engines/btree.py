@@ -39,7 +39,7 @@ from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import READ_BYTES, Pairs
 from ringwise.storage.engines.compression import Compressor, train
 from ringwise.storage.engines.page_cache import PageCacheWatch
-from ringwise.storage.errors import BlockDamaged, EngineDamaged, FlushFailed, ReadFailed, UnknownFormat
+from ringwise.storage.errors import BlockDamaged, EngineDamaged, EngineStopped, FlushFailed, ReadFailed, UnknownFormat
 from ringwise.storage.integrity.damage import Damage
 from ringwise.storage.volume import free_bytes
 from ringwise.storage.walks.record_page import RecordPage
@@ -349,8 +349,16 @@ class BtreeEngine:
 
     @contextmanager
     def _transaction(self) -> Iterator[Any]:
-        with self._write_lock, _writing(), self._db.begin(write=True) as transaction:
-            yield transaction
+        with self._write_lock, _writing():
+            try:
+                with self._db.begin(write=True) as transaction:
+                    yield transaction
+            except lmdb.Error as error:
+                try:
+                    self._db.begin().abort()
+                except lmdb.PanicError:  # LMDB could not write its meta page. To close it would unmap what others read.
+                    raise EngineStopped(f"the B-tree can be neither read nor written any more: {error}") from error
+                raise
 
     @contextmanager
     def _reading(self, end: bytes = _ROWS_END) -> Iterator[_Entries]:
@@ -520,8 +528,6 @@ def _writing() -> Iterator[None]:
     try:
         yield
     except lmdb.MapFullError as error:
-        raise FlushFailed(
-            "the B-tree has used up its addresses; start the node again, with a higher 'ulimit -v'"
-        ) from error
+        raise EngineStopped("the B-tree has used up its addresses, and needs a higher 'ulimit -v'") from error
     except lmdb.Error as error:
         raise FlushFailed(str(error)) from error

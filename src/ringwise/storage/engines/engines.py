@@ -268,8 +268,8 @@ class Engines:
         try:
             btree = self.btree = self.btree or self._create_btree()
             self._write_journal(runs, position)
+            self._has_journal = True  # RocksDB may name it even if `finish` fails.
             tables.finish(position, stamp, btree_position=position)
-            self._has_journal = True
             # Run by run, because to free them all at once would hold the interpreter lock.
             btree.write((pair for _ in range(len(runs)) for pair in runs.popleft()), position)
             for journal in self._btree_path.glob(_JOURNAL + "*"):

@@ -18,16 +18,16 @@ the event loop for as long as they take, in whichever thread they run. This is h
     `ingest_external_file`       It would wait for a flush of the memtable, so `flush` comes first. It also syncs each file, the
                                  directory, and twice the manifest. So a flush first times a sync, and may take the other way.
     checkpoints                  They are not used (lsm_snapshot.py).
-    opening, and `set_options`   They sync. A node that serves calls them only after a full disk, or after damage.
+    opening, and `set_options`   They sync. A node that serves calls them only after a failed write, or after damage.
 
-Once RocksDB has found the disk full, it waits for as much room as the input of a compaction takes, even if all of that is void.
-rocksdict has no `Resume`. So a purge that follows such an error first closes the database, and opens it again. A
-compaction that meets a damaged block ends all writing, too, until the file is salvaged (integrity/salvage.py).
+After most failed writes or syncs, RocksDB *stops*: it repeats the error for each later write, and rocksdict has no `Resume`. So
+the next flush, purge or salvage closes the database, and opens it again (S3). That writes a new manifest, and repeats no sync.
+A purge also does so after a full disk, because RocksDB then waits for as much room as the input of a compaction takes, even if
+all of that is void. A compaction that meets a damaged block ends all writing until the file is salvaged (integrity/salvage.py).
 """
 
 from __future__ import annotations
 
-import errno
 import json
 import os
 import re
@@ -69,6 +69,7 @@ from ringwise.storage.engines.page_cache import PageCacheWatch
 from ringwise.storage.engines.record_sizes import RecordSizes
 from ringwise.storage.engines.shared_lock import SharedLock
 from ringwise.storage.engines.sstable import read_whole
+from ringwise.storage.engines.staged_tables import removed_tables, restore_tables
 from ringwise.storage.errors import (
     BlockDamaged,
     EngineDamaged,
@@ -81,7 +82,6 @@ from ringwise.storage.integrity.damage import Damage, damaged_tables, is_corrupt
 from ringwise.storage.integrity.manifest import check_manifest
 from ringwise.storage.integrity.salvage import ALL_SUMMARIES, Salvage
 from ringwise.storage.pages.reader import PageReader
-from ringwise.storage.volume import free_bytes
 from ringwise.storage.walks.record_page import RecordPage
 from ringwise.storage.walks.walk import Rows, end_key, occupied_ranges, walk_engine
 
@@ -163,6 +163,7 @@ class LsmEngine:
         self._reclaim_lock = threading.Lock()  # The room does for one manual compaction beside RocksDB's own.
         self._numbers: dict[str, int] = {}
         self._is_open = self._must_reopen = self._is_paused = False
+        self.kept_files: list[Path] = []  # These are staged files of a failed ingestion, which the manifest may list.
         self._largest_compaction_bytes = 0
         self._unlogged = unlogged()
         try:
@@ -245,7 +246,10 @@ class LsmEngine:
             return LsmWriter(self, self._staging / f"{self._flushes}", self._options)
 
     def busy(self) -> bool:
-        return self._number("rocksdb.num-files-at-level0") >= _BUSY_FILES
+        if self._number("rocksdb.num-files-at-level0") < _BUSY_FILES:
+            return False
+        with self._lock.unless_exclusive() as is_held:
+            return not (is_held and self._is_stopped())  # A stopped RocksDB compacts only after the next flush.
 
     @property
     def compaction_bytes(self) -> int:
@@ -341,14 +345,14 @@ class LsmEngine:
         if ranges is None:
             meant = [slot.to_bytes(2, "big") for slot in range(first, end) if not slots or slots[slot]]
             ranges = [(slot + low, slot + high) for slot in meant for low, high in void]
-        with self._lock, self._noting_damage():
+        with self._lock, self._noting_failure():
             for low, high in ranges:
                 self._db.delete_range(low, high, self._unlogged)
             (self._dropped_slots if slots else self._dropped).extend(ranges)
         return len(ranges) or self._is_paused  # the failed compaction may have left rows below flushed ranges
 
     def reclaim(self, first: int = 0, end: int = ALL_SLOTS) -> None:
-        with self._reclaim_lock, self._lock, self._noting_damage():
+        with self._reclaim_lock, self._lock, self._noting_failure():
             try:
                 flushed = len(self._dropped)
                 flushed_slots = len(self._dropped_slots)
@@ -358,7 +362,7 @@ class LsmEngine:
                 if not self._is_damaged:
                     del self._dropped[:flushed]
                     if not self._compactions.compact(first.to_bytes(2), end.to_bytes(2)):
-                        with suppress(FlushFailed), _flushing(), self._noting_damage():
+                        with suppress(FlushFailed), _flushing(), self._noting_failure():
                             self._db.flush()  # it repeats the error of the compaction
                         raise FlushFailed(f"a compaction has failed; {self._path / 'LOG'} has the reason")
             finally:
@@ -384,15 +388,15 @@ class LsmEngine:
 
         try:
             with _flushing():
+                self._resume()  # The copy is made from the manifest, which a failed write may have left ahead of RocksDB.
                 with self._lock:
                     salvage = Salvage(self._db, self._path, directory, options)
                     salvage.prepare(self.damage.tables, meta)
                 self._reopen(self._is_paused, install)
+                with self._lock:
+                    self._compact_if_room()
                 self.damage.tables = frozenset()
                 self._is_damaged = False
-                with self._lock:
-                    for low, high in self._dropped:
-                        self._db.delete_range(low, high, self._unlogged)
         finally:
             shutil.rmtree(directory, ignore_errors=True)  # else the next start removes it
 
@@ -436,17 +440,22 @@ class LsmEngine:
 
     def ingest(self, files: Mapping[Path, _Span], position: int, stamp: int, btree_position: int) -> None:
         """Adds the SSTables of a flush to the database atomically. `files` maps the path of each SSTable to its first and
-        last key.
+        last key. After a failure, the caller must not delete those that are in `kept_files`.
         """
-        with self._lock, self._noting_damage():
+        self._resume()
+        with self._lock, self._noting_failure():
             for first, last in files.values():
                 self._compactions.keep_in_level_0(first, last)
             self._flush_memtable()
-            self._db.ingest_external_file([str(file) for file in files], self._ingest_options)
+            try:
+                self._db.ingest_external_file([str(file) for file in files], self._ingest_options)
+            except Exception:  # rocksdict raises bare Exception
+                if self._may_list(files):
+                    self.kept_files += files
+                    self._must_reopen = True
+                raise
+            self._position, self._stamp, self.btree_position = position, stamp, btree_position
             self._compact_if_room()
-        self._position = position
-        self._stamp = stamp
-        self.btree_position = btree_position
 
     def write(self, batch: WriteBatch, position: int, stamp: int, btree_position: int) -> None:
         """Writes the rows of a flush to RocksDB's own memtable atomically, and has RocksDB write that memtable to disk.
@@ -454,13 +463,12 @@ class LsmEngine:
         The method holds Python's global interpreter lock while it copies the rows of `batch`, but not while it waits for the
         disk.
         """
-        with self._lock, self._noting_damage():
+        self._resume()
+        with self._lock, self._noting_failure():
             self._db.write(batch, self._unlogged)
             self._db.flush()
+            self._position, self._stamp, self.btree_position = position, stamp, btree_position
             self._compact_if_room()
-        self._position = position
-        self._stamp = stamp
-        self.btree_position = btree_position
 
     def meta_rows(
         self, position: int, stamp: int, btree_position: int, newly_lost: Sequence[LostRange] = ()
@@ -543,17 +551,48 @@ class LsmEngine:
         if not self._is_paused:
             self._compactions.start_if_room()
 
-    def _reopen(self, pause: bool, while_closed: Callable[[], None] = lambda: None) -> None:
-        """Closes the database, calls `while_closed`, and opens the database again. With `pause`, automatic compactions stay
-        off.
+    def _is_stopped(self) -> bool:
+        """Returns whether RocksDB refuses all writes for a reason that a reopening may end. Hold the lock."""
+        try:
+            self._db.write(WriteBatch(raw_mode=True), self._unlogged)
+        except Exception as error:  # rocksdict raises bare Exception
+            return not is_corruption(error)
+        return False
 
-        Closing loses the range deletions that RocksDB has only in memory. The method repeats those that have removed hash
-        slots from this node. If the database does not open for writing, the method opens it read-only, and raises the error.
-        Without closing anything, it raises OSError if the disk is full, and TimeoutError if other threads keep using the
-        database.
+    def _may_list(self, staged: Collection[Path]) -> bool:
+        """Returns whether the manifest on the disk may list the staged files of an ingestion that has failed."""
+        try:
+            if removed_tables(self._path, staged):
+                return True
+            sync_path(self._path)  # After a full disk, RocksDB may just have begun a new manifest.
+        except OSError:
+            return True
+        return False
+
+    def _resume(self) -> None:
+        """Reopens the database if a write has found it stopped."""
+        if self._must_reopen:
+            self._reopen(self._is_paused)
+
+    def _check_disk(self) -> None:
+        """Raises OSError unless the disk takes as much as RocksDB writes when it opens. The free space tells of no quota."""
+        probe = self._staging / f"probe-{threading.get_ident()}"
+        try:
+            probe.write_bytes(os.urandom(_REOPEN_BYTES))
+            sync_path(probe)
+        finally:
+            probe.unlink(missing_ok=True)
+
+    def _reopen(self, pause: bool, while_closed: Callable[[], None] = lambda: None) -> None:
+        """Closes the database, calls `while_closed`, and opens the database again. Automatic compactions stay off until the
+        next flush, or with `pause` until `reclaim`.
+
+        Closing loses the range deletions that RocksDB has only in memory, so the method repeats them. A flush that has failed
+        may turn out to be complete. If the database does not open for writing, the method opens it read-only, and raises the
+        error. Without closing anything, it raises OSError if the disk takes no writes, and TimeoutError if other threads keep
+        using the database.
         """
-        if free_bytes(self._path) < _REOPEN_BYTES:
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        self._check_disk()
         with self._lock.exclusive():
             self._is_open = False
             self._must_reopen = True
@@ -561,24 +600,27 @@ class LsmEngine:
             with suppress(FlushFailed):  # it closes, and repeats the error that has stopped it
                 self.close()
             try:
+                restore_tables(self._path, self.kept_files)
+                self.kept_files = []
                 while_closed()
                 self._remove_half_config()
                 self._open(read_only=False)
-                for low, high in self._dropped_slots:
+                for low, high in self._dropped + self._dropped_slots:
                     self._db.delete_range(low, high, self._unlogged)
-                self._compact_if_room()
             except Exception:  # rocksdict raises bare Exception
                 self._open(read_only=True)
                 raise
             self._must_reopen = False
+            with self._noting_failure():
+                if meta := self._db.get(_META_KEY):
+                    self._position, self._stamp, self.btree_position = self._decode_meta(meta)
 
     @contextmanager
-    def _noting_damage(self) -> Iterator[None]:
-        """Catches an error of the `with` block, adds the damaged SSTables that the error names to `damage`, and raises the
-        error again.
+    def _noting_failure(self) -> Iterator[None]:
+        """Catches an error of the `with` block, notes what it calls for, and raises it again. Hold the lock.
 
-        This also reveals damage that a background compaction has met, because RocksDB repeats the compaction's error on each
-        later write.
+        The damaged SSTables that the error names are added to `damage`, and a RocksDB that has stopped is due for a reopening.
+        This also reveals what a background compaction has met, because RocksDB repeats its error on each later write.
         """
         try:
             yield
@@ -586,6 +628,8 @@ class LsmEngine:
             if tables := damaged_tables(error):
                 self._is_damaged = True
                 self.damage.tables |= tables
+            elif self._is_stopped():
+                self._must_reopen = True
             raise
 
     @contextmanager
@@ -618,7 +662,8 @@ class LsmEngine:
         for entry in self._path.iterdir():
             if not _ENGINE_FILES.fullmatch(entry.name):
                 raise ForeignDirectory(f"{self._path} holds {entry.name}, which is no file of a storage engine")
-        shutil.rmtree(self._staging, ignore_errors=True)  # of flushes that a crash cut short
+        restore_tables(self._path, _staged_in(self._path))
+        shutil.rmtree(self._staging, ignore_errors=True)  # of other work that a crash cut short
         self._staging.mkdir()
         self._remove_half_config()
 
@@ -645,6 +690,9 @@ class LsmEngine:
             if not self.empty():
                 raise ForeignDirectory(f"{self._path} holds a RocksDB of another program")
             return 0, 0, 0
+        return self._decode_meta(meta)
+
+    def _decode_meta(self, meta: bytes) -> tuple[int, int, int]:
         if len(meta) < _meta.size:
             raise EngineDamaged(f"the log position in {self._path} is cut short")
         written, position, stamp = _meta.unpack_from(meta)
@@ -695,7 +743,7 @@ class LsmWriter:
             self._engine.ingest(self._spans, position, stamp, btree_position)
 
     def abort(self) -> None:
-        for file in self._writers:
+        for file in self._writers.keys() - self._engine.kept_files:
             with suppress(OSError):  # the next start removes the file
                 file.unlink()
 
@@ -778,13 +826,19 @@ def _links_to(path: Path) -> Iterator[str]:
     file.
 
     The library rocksdict writes its config file even when it opens a database read-only. Opening the temporary directory
-    instead leaves `path` unchanged.
+    instead leaves `path` unchanged. Staged files stand in for the SSTables that a failed ingestion has removed.
     """
     with TemporaryDirectory(prefix="ringwise-") as directory:
         for file in path.absolute().glob("*"):
             if file.name != _CONFIG:
                 Path(directory, file.name).symlink_to(file)
+        for name, file in removed_tables(path, _staged_in(path.absolute())).items():
+            Path(directory, name).symlink_to(file)
         yield directory
+
+
+def _staged_in(path: Path) -> list[Path]:
+    return list((path / _STAGING).glob("*.sst"))
 
 
 def _tables_in(path: Path) -> set[str]:

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from io import BytesIO
 from pathlib import Path
+from string import ascii_uppercase, digits
 from struct import Struct
 from typing import NamedTuple
 
@@ -25,7 +26,9 @@ _NEXT_FILE_NUMBER, _DELETED_FILE, _NEW_FILE = 3, 6, 103
 _TAGS_OF_A_NUMBER = {2, 3, 4, 9, 10, 200, 203, 300}
 _COMPARATOR = 1  # This tag has a string.
 _IGNORABLE_BIT = 1 << 13  # Each tag with this bit has a string.
-_END_OF_FIELDS, _EPOCH = 1, 13  # These are tags of the fields of a new file.
+_END_OF_FIELDS, _UNIQUE_ID, _EPOCH = 1, 12, 13  # These are tags of the fields of a new file.
+_SESSION_DIGITS, _SESSION_BITS = 12, 62  # So many digits of base 36 end a session ID, and have so many bits of it.
+_UNPARSABLE = ValueError, KeyError, OverflowError, RecursionError
 _KEY_TRAILER_BYTES = 8  # RocksDB appends a sequence number and a type to each key.
 _CASTAGNOLI = 0x82F63B78  # the polynomial of CRC-32C
 _MASK_DELTA = 0xA282EAD8
@@ -48,12 +51,8 @@ def check_manifest(file: Path) -> None:
     """
     with file.open("rb") as stream:
         while block := stream.read(BLOCK_BYTES):
-            at = 0
-            while at + _header.size <= len(block):
-                _, length, kind = _header.unpack_from(block, at)
-                if kind in _RECYCLED_TYPES:
-                    raise EngineDamaged(f"{file} is damaged")
-                at += _header.size + length
+            if any(kind in _RECYCLED_TYPES for kind, _ in _records(block)):
+                raise EngineDamaged(f"{file} is damaged")
 
 
 def without_tables(manifest: bytes, levels: Mapping[int, int], next_number: int) -> bytes:
@@ -96,9 +95,47 @@ def tables_in(manifest: bytes) -> list[Table] | None:
     """
     try:
         listed = _listed_in(manifest)
-    except (ValueError, KeyError, OverflowError, RecursionError):
+    except _UNPARSABLE:
         return None
     return None if listed is None else list(map(_table_of, listed))
+
+
+def session_ids_in(manifest: bytes) -> dict[str, bytes]:
+    """Returns the end of the *session ID* of each SSTable that the bytes of a RocksDB manifest list, by file name.
+
+    Each `SstFileWriter` draws its own session ID, and stores it as text in its file. The manifest has it as the beginning of the
+    file's unique ID (table/unique_id.cc). Like RocksDB, the function ignores a half-written last edit. The result is empty if
+    the manifest is damaged otherwise.
+    """
+    try:
+        listed = _listed_in(manifest[: _end_of_whole_edits(manifest)]) or ()
+        return {_table_of(each).path: _session_id_of(each) for each in listed}
+    except _UNPARSABLE:
+        return {}
+
+
+def _session_id_of(listed: _Listed) -> bytes:
+    unique_id = _read_description(BytesIO(listed.description))[_UNIQUE_ID]
+    number = int.from_bytes(unique_id[:8], "little") % 2**_SESSION_BITS
+    return "".join(
+        (digits + ascii_uppercase)[number // 36**at % 36] for at in reversed(range(_SESSION_DIGITS))
+    ).encode()
+
+
+def _end_of_whole_edits(manifest: bytes) -> int:
+    ends = (end for kind, end in _records(manifest) if kind in (_TYPES[True, True], _TYPES[False, True]))
+    return max((end for end in ends if end <= len(manifest)), default=0)
+
+
+def _records(manifest: bytes) -> Iterator[tuple[int, int]]:
+    """Yields the type of each record in a RocksDB manifest, and the offset at which its header says that it ends."""
+    for at in range(0, len(manifest), BLOCK_BYTES):
+        block_end = min(at + BLOCK_BYTES, len(manifest))
+        end = at
+        while end + _header.size <= block_end:
+            _, length, kind = _header.unpack_from(manifest, end)
+            end += _header.size + length
+            yield kind, end
 
 
 def _table_of(listed: _Listed) -> Table:
@@ -123,7 +160,7 @@ def _listed_in(manifest: bytes) -> list[_Listed] | None:
             level = _read_number(stream)
             number = _read_number(stream)
             start = stream.tell()
-            epoch = _read_description(stream)
+            epoch = _read_number(BytesIO(_read_description(stream)[_EPOCH]))
             tables[level, number] = _Listed(epoch, number, fields[start : stream.tell()], level)
         elif tag == _DELETED_FILE:
             level = _read_number(stream)
@@ -147,19 +184,17 @@ def _parts(manifest: bytes) -> Iterator[bytes]:
             yield block.read(length)
 
 
-def _read_description(stream: BytesIO) -> int:
-    """Reads past the description of a new SSTable in a RocksDB manifest. Returns the SSTable's *epoch*, a number that is
-    higher for a file with newer rows.
+def _read_description(stream: BytesIO) -> dict[int, bytes]:
+    """Reads past the description of a new SSTable in a RocksDB manifest, and returns its tagged fields by their tags.
 
-    The description has the file's size, its first and last key, its lowest and highest sequence number, and further tagged
-    fields. The epoch is one of the tagged fields.
+    These follow the file's size, its first and last key, and its lowest and highest sequence number.
     """
     for read in _read_number, _read_string, _read_string, _read_number, _read_number:
         read(stream)
     fields = {}
     while (tag := _read_number(stream)) != _END_OF_FIELDS:
         fields[tag] = _read_string(stream)
-    return _read_number(BytesIO(fields[_EPOCH]))
+    return fields
 
 
 def _read_number(stream: BytesIO) -> int:

@@ -13,7 +13,7 @@
 
 Meanwhile, each record is always in the frozen memtable or, once its slot has moved, in the cache or the engine. A slot moves as a
 whole, and its records replace older ones in the cache. Slots with records of another owner (R5) pass it by, so that they do
-not push out what clients read. A flush that fails leaves no trace, and can be tried again.
+not push out what clients read. A flush that fails can be tried again, even if the engine has kept its rows.
 """
 
 from __future__ import annotations
