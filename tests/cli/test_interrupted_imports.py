@@ -199,7 +199,7 @@ def test_the_rest_of_an_evicted_temporary_key_is_not_placed(monkeypatch):
     shop = Shop(monkeypatch)
 
     def evict(client, words):
-        if words[0] == b"RPUSH":
+        if words[0] == b"RW.MERGE":
             shop.send(client, [(b"DEL", words[1])])
 
     old, shop.before = shop.reset(["list"], exist=True), evict

@@ -9,6 +9,7 @@ from functools import partial
 from unittest.mock import Mock
 
 import pytest
+import redis
 from checks.durability.undo import check_mistake, fill_strings, has_notes, patiently, undo, value_of
 from click.testing import CliRunner
 from harness.clients import call, client_of
@@ -115,6 +116,38 @@ def test_a_merge_keeps_both_after_the_run_that_has_named_it(cluster, tmp_path, s
         assert call(cluster.port, "LRANGE", "long queue", 0, -1, db="grouped") == jobs
     run("--replace")
     assert ask("GET", "visits") == "100" and ask("ZCARD", "board") == 5_000
+
+
+def test_a_merge_adds_nothing_to_values_that_were_made_anew_since_the_backup(cluster, tmp_path):
+    def run(*words):
+        return cluster.command(*words, "--port", cluster.port)
+
+    def contents():
+        return {key: client.xrange(key) if "stream" in key else client.lrange(key, 0, -1) for key in keys}
+
+    ways = "renamed", "moved", "restored", "imported"
+    keys = [f"{way} {kind}" for way in ways for kind in ("short", "long", "stream")]
+    with redis.Redis(port=cluster.port) as client, redis.Redis(port=cluster.port, db=1) as other:
+        for way in ways:
+            patiently(partial(client.rpush, f"{way} short", *"abac"))
+            client.rpush(f"{way} long", *(f"job {number % 700:0>400}" for number in range(1_400)))
+            client.xadd(f"{way} stream", {"f": "v"})
+        before = contents()
+        (tmp_path / "backups").mkdir()
+        run("backup", tmp_path / "backups")
+        run("export", tmp_path / "all.jsonl")
+        client.delete(*keys[9:])
+        run("import", tmp_path / "all.jsonl")
+        for renamed, moved, restored in zip(keys[:3], keys[3:6], keys[6:9], strict=True):
+            assert client.rename(renamed, "other") and client.rename("other", renamed)
+            assert client.move(moved, 1) and other.move(moved, 0)
+            client.restore(restored, 0, client.dump(restored), replace=True)
+        assert json.loads(run("restore", tmp_path / "backups", "--bucket", 0, "--merge", "--json"))["merged"] == 0
+        assert contents() == before
+        client.flushall()
+        run("restore", tmp_path / "backups", "--bucket", 0)
+        run("undo", "--yes", "--merge")
+        assert contents() == before
 
 
 def test_an_undo_stops_for_a_member_that_dies_and_its_flush_stays_until_it_is_finished(cluster, monkeypatch):

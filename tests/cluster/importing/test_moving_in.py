@@ -275,7 +275,7 @@ def test_a_push_that_is_sent_twice_leaves_its_elements_once(move: Move, monkeypa
     ask = BucketClient._ask
 
     def repeated(client: BucketClient, requests: list[Words], **options: Any) -> list[Any]:
-        ask(client, [words for words in requests if words[0] == b"RPUSH"])
+        ask(client, [words for words in requests if words[0] == b"RW.MERGE"])
         return ask(client, requests, **options)
 
     move.source.rpush("list", *range(700))

@@ -43,15 +43,19 @@ class Key:
         return replies[-1] if replies else None
 
     def save(self):
-        [record] = self.node.records.values()
+        record = self.node.records[b"k"]
         wall_ms = self.node.now.wall_ms
         return [*parts_of(record, visible_version(record, wall_ms), wall_ms)]
 
     def flush(self):
         saved = self.save()
         self.node.records.clear()
-        self.node.now.wall_ms += 1000
+        self.wait()
         return saved
+
+    def wait(self):
+        self.node.now.wall_ms += 1000
+        self.node.clock.advance(self.node.now.wall_ms)
 
     def merge(self, parts):
         verdict = EQUAL
@@ -199,6 +203,91 @@ def test_merges_give_what_the_key_would_have_without_the_flushes(key, addition, 
             write()
             key.merge(saved)
         assert key(ADDITIONS[addition]) == unflushed(ADDITIONS[addition])
+
+
+def dump_and_restore(key):
+    payload = key.run("DUMP", "k").encode("latin-1")
+    assert key.run("RESTORE", "k", "0", payload, "REPLACE") == "OK"
+
+
+REMAKES = {
+    "rename": lambda key: key("RENAME k other; RENAME other k"),
+    "rename in a transaction": lambda key: key("MULTI; RENAME k {k}other; RENAME {k}other k; EXEC"),
+    "copy": lambda key: key("COPY k other; COPY other k REPLACE; DEL other"),
+    "dump": dump_and_restore,
+    "dump twice": lambda key: (dump_and_restore(key), dump_and_restore(key)),
+    "dump and rename": lambda key: (dump_and_restore(key), key("RENAME k other; RENAME other k")),
+}
+LIST = "LRANGE k 0 -1"
+VALUES = {
+    "RPUSH k a b a; LPUSH k a c; LINSERT k AFTER b a": LIST,
+    "RPUSH k " + " ".join(f"element{number % 20}" for number in range(50)): LIST,
+    "INCRBY k 5": "GET k",
+    "HINCRBY k a 5; HINCRBY k b 1": "HMGET k a b",
+    "ZINCRBY k 5 a": "ZSCORE k a",
+    f"{GROUP}; {added(1, 2, 3)}; {READ}": "XRANGE k - +",
+}
+
+
+@pytest.mark.parametrize("value", VALUES, ids=lambda value: value[:14])
+@pytest.mark.parametrize("remake", REMAKES)
+def test_a_value_that_was_made_anew_is_not_added_to_itself(key, remake, value):
+    with small_trees(400):
+        key(value)
+        shown, older = key(VALUES[value]), key.save()
+        key.wait()
+        REMAKES[remake](key)
+        assert key.merge(older) in (EQUAL, NEWER) and key(VALUES[value]) == shown
+        newer = key.flush()
+        for first, second in ((older, newer), (newer, older)):
+            for saved in (first, second, first):
+                key.merge(saved)
+            assert key(VALUES[value]) == shown
+            key.flush()
+
+
+@pytest.mark.parametrize(
+    ("between", "since", "answer"),
+    [
+        ("LPOP k 2", "", "abaac"),
+        ("LPUSH k z; RPUSH k a", "", "zabaaca"),
+        ("", "LPUSH k a; RPUSH k c", "aabaacc"),
+        ("LPOP k", "RPUSH k a", "abaaca"),
+        ("", "LPOP k 2", "abaac"),
+        ("DEL k; RPUSH k x y", "LPUSH k z", "zabaacxy"),
+    ],
+)
+@pytest.mark.parametrize("remake", ["rename", "dump"])
+def test_a_list_that_was_made_anew_gets_just_what_it_lacks(key, monkeypatch, remake, between, since, answer):
+    monkeypatch.setattr("ringwise.core.operations.saved_lists.COMPARED_AT_ONCE", 2)
+    key("RPUSH k a b a a c")
+    saved = key.save()
+    key.wait()
+    key(between)
+    REMAKES[remake](key)
+    key(since)
+    key.merge(saved)
+    assert sorted(merged := key(LIST)) == sorted(answer)
+    if remake == "rename" or "LPOP" not in between + since:
+        assert merged == [*answer]
+    assert key.merge(saved) == EQUAL
+
+
+def test_elements_that_were_popped_before_a_restore_come_back_in_front(key):
+    key("RPUSH k a b c d")
+    saved = key.save()
+    key.wait()
+    key("LPOP k 2")
+    dump_and_restore(key)
+    assert key.merge(saved) == MERGED and key(LIST) == [*"abcd"]
+
+
+def test_equal_elements_that_were_pushed_after_a_restored_list_was_flushed_stay(key):
+    key("RPUSH k a a")
+    dump_and_restore(key)
+    saved = key.flush()
+    key("RPUSH k a; LPUSH k a")
+    assert key.merge(saved) == MERGED and key(LIST) == [*"aaaa"]
 
 
 def test_a_sum_that_overflows_changes_nothing(key):

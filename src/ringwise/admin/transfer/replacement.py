@@ -14,17 +14,21 @@ from __future__ import annotations
 import secrets
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable, Iterator
+from functools import partial
 from itertools import chain
 from typing import Any, TypeAlias
 
 from msgspec import msgpack
 
 from ringwise.admin.transfer.entry import COLLECTIONS, Collector, Entry, Version, Words
+from ringwise.admin.transfer.fingerprint import wall_ms
 from ringwise.admin.transfer.members import PAGE_MEMBERS, Members, by_hash, in_order, in_pages, sizes_of
 from ringwise.client.errors import InvalidRequest
 from ringwise.client.pipeline import BATCH_BYTES
+from ringwise.core.data.types.or_list import stored_position
 from ringwise.core.data.types.or_map import LIST
 from ringwise.core.data.types.stream_rows import ENTRIES, GROUPS
+from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.internal_keys import TEMPORARY, TEMPORARY_DIGITS
 from ringwise.core.operations.saved_values import Member, SavedPart
 
@@ -108,16 +112,14 @@ def _fill(temporary: bytes, version: Version, position_at: Callable[[int], bytes
         yield [(b"RW.PFLOAD", temporary, version.value), renewal]
         return
     commands = COLLECTIONS[version.type]
-    sent = 0
+    if version.type == "list" and position_at is None:  # The node does the same with the list of one RW.LOAD.
+        position_at = partial(stored_position, stamp_at(wall_ms() + 1), secrets.token_bytes(4))
     for words in _in_parts(_member_words(version) if position_at is None else _with_positions(version, position_at)):
         if position_at is not None:
             members = list(map(Member, words[::2], words[1::2]))
             yield [merge_command(temporary, SavedPart(LIST.entry, 0, members)), renewal]
-            continue
-        replies = yield [(commands.add, temporary, *words), renewal]
-        sent += len(words)
-        if version.type == "list" and replies[0] > sent:  # the push was applied twice
-            yield [(b"LTRIM", temporary, b"0", b"%d" % (sent - 1))]
+        else:
+            yield [(commands.add, temporary, *words), renewal]
     count = sum(name.startswith(ENTRIES) for name in version.value) if version.type == "stream" else len(version.value)
     if (yield [(commands.length, temporary)]) != [count]:
         raise InvalidRequest("its temporary copy was evicted or deleted; run the command again")

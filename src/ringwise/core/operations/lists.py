@@ -13,13 +13,23 @@ from ringwise.core.data.collections.rows import Position, position_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Sibling, size_of
 from ringwise.core.data.types import or_list
-from ringwise.core.data.types.or_list import EDITED, ENTRY, Elements, element_of, inside, pushed, span, tag_of
+from ringwise.core.data.types.or_list import (
+    EDITED,
+    ENTRY,
+    Elements,
+    element_of,
+    inside,
+    pushed,
+    span,
+    stored_position,
+    tag_of,
+)
 from ringwise.core.data.types.or_map import LIST, entry_of, unpack_field
 from ringwise.core.errors import CollectionTooLarge, Refused, WrongType
 from ringwise.core.operations.long_change import AT_ONCE, check_removal, in_parts
 from ringwise.core.operations.maps import replace_all
 from ringwise.core.operations.working_copy import WorkingCopy
-from ringwise.core.slices import paced
+from ringwise.core.slices import paced, paced_if_many
 
 ELEMENT_BYTES = 64  # of the record for each element, beside its own
 
@@ -254,18 +264,10 @@ def list_remove(
 
 def list_store(working_copy: WorkingCopy, bytes_max: int, elements: Sequence[bytes]) -> None:
     """Replaces whatever the key holds by a list of these elements."""
-    if len(elements) > AT_ONCE:
-        in_parts(
-            working_copy,
-            elements,
-            partial(_add, working_copy, bytes_max, False),
-            partial(list_store, working_copy, bytes_max),
-        )
-        return
     stamp = working_copy.clock.issue()
-    replace_all(
-        working_copy, LIST, bytes_max, pushed(None, False, stamp, tag_of(working_copy.dots.prefix, stamp), elements)
-    )
+    position_at = partial(stored_position, stamp, tag_of(working_copy.dots.prefix, stamp))
+    entries = [entry_of(position_at(index), element) for index, element in enumerate(paced_if_many(elements))]
+    list_store_entries(working_copy, bytes_max, entries)
 
 
 def list_store_entries(working_copy: WorkingCopy, bytes_max: int, entries: Sequence[bytes]) -> None:

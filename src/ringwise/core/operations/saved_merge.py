@@ -31,7 +31,7 @@ from ringwise.core.data.types.counter import (
     has_expired,
     number_of,
 )
-from ringwise.core.data.types.or_list import EDITED, elements, is_position, tag_of
+from ringwise.core.data.types.or_list import EDITED, is_position, tag_of
 from ringwise.core.data.types.or_map import (
     FIELD_EXPIRY_MS_MAX,
     HASH,
@@ -41,24 +41,24 @@ from ringwise.core.data.types.or_map import (
     STREAM,
     Field,
     Kind,
-    entry_of,
     pack_field,
     score_bytes,
     score_from,
 )
 from ringwise.core.data.types.or_set import MEMBER
-from ringwise.core.data.types.stream_rows import ENTRIES, ENTRY_ID, GROUPS, HEAD, NAME, Cursor, Group, Head
+from ringwise.core.data.types.or_stream import Stream
+from ringwise.core.data.types.stream_rows import ENTRIES, ENTRY_ID, GROUPS, HEAD, NAME, PAYLOAD, Cursor, Group, Head
 from ringwise.core.errors import Failure, NotANumber
 from ringwise.core.operations import streams
 from ringwise.core.operations.counters import increment
 from ringwise.core.operations.field_expiry import FIELDS_AT_ONCE, fields_expire, is_past
 from ringwise.core.operations.hashes import hash_set
 from ringwise.core.operations.hyperloglogs import estimate_add
-from ringwise.core.operations.lists import list_merge
 from ringwise.core.operations.load import Verdict, check_room, restore_string
 from ringwise.core.operations.long_change import in_parts
 from ringwise.core.operations.maps import fields_of
 from ringwise.core.operations.row_writes import write_rows
+from ringwise.core.operations.saved_lists import merge_elements
 from ringwise.core.operations.saved_values import STRING, Member, SavedPart, role_of
 from ringwise.core.operations.sets import set_add
 from ringwise.core.operations.sorted_sets import score_set
@@ -136,7 +136,7 @@ def _merge_members(working_copy: WorkingCopy, bytes_max: int, part: SavedPart) -
     elif part.role == MEMBER:
         set_add(working_copy, bytes_max, *(each.name for each in members))
     elif part.role == LIST.entry:
-        _merge_elements(working_copy, bytes_max, members)
+        merge_elements(working_copy, bytes_max, part)
     elif part.role == STREAM.entry:
         _merge_rows(working_copy, bytes_max, {each.value[NAME]: each.value for each in members})
     else:
@@ -188,8 +188,11 @@ def _includes(contributions: Sequence[Sibling], saved: Member) -> bool:
     """Returns whether a counter's sum already includes the saved number.
 
     A *contribution* is the sum of one writer's increments. It carries an *origin*, the timestamp at which its counter began.
-    The saved number is included if a contribution has one of the origins in `saved`.
+    The saved number is included if a contribution has one of the origins in `saved`. A number that was set, as by a
+    RENAME, is never added to a counter that is older, because it has replaced that counter, and may be its copy.
     """
+    if not saved.is_counter and any(each.flags < min(saved.origins) for each in contributions):
+        return True
     return any(each.flags in saved.origins for each in contributions)
 
 
@@ -250,23 +253,7 @@ def _add_to_field(working_copy: WorkingCopy, bytes_max: int, kind: Kind, saved: 
     write_rows(working_copy, fields, new, field.ended, bytes_max, kind.noun, min(saved.origins))
 
 
-# -- lists and streams
-
-
-def _merge_elements(working_copy: WorkingCopy, bytes_max: int, members: Sequence[Member]) -> None:
-    """Inserts the saved elements that the key's list lacks, each at its saved *position*, the id by which a list sorts.
-
-    Positions follow from the time of the push. So elements that were pushed after the save stay at the ends of the list.
-    """
-    present = elements(working_copy.record, working_copy.wall_ms)
-    assert present is not None, "the key is a list, or absent"
-    absent = {}
-    for member in members:
-        at = present.index_of(member.name)
-        if at == len(present) or not present.entry(at).value.startswith(pack_field(member.name)):
-            absent[member.name] = entry_of(member.name, member.value)
-    if absent:
-        list_merge(working_copy, bytes_max, [*absent.values()])
+# -- streams
 
 
 def _merge_rows(working_copy: WorkingCopy, bytes_max: int, rows: dict[bytes, bytes]) -> None:
@@ -276,7 +263,7 @@ def _merge_rows(working_copy: WorkingCopy, bytes_max: int, rows: dict[bytes, byt
     adds the rows that the stream lacks, and advances the header and the groups past the added entries where that is safe.
     """
     stream = streams.stream_of(working_copy)
-    absent = [row for name, row in rows.items() if not row.startswith((GROUPS, HEAD)) and stream.row(name) is None]
+    absent = [row for row in rows.values() if not (row.startswith((GROUPS, HEAD)) or _has_row(stream, row))]
     ids = [row[ENTRY_ID] for row in absent if row.startswith(ENTRIES)]
     # A group may pass over the saved entries that it had delivered, unless it would also pass over a present one.
     passing = []
@@ -296,6 +283,16 @@ def _merge_rows(working_copy: WorkingCopy, bytes_max: int, rows: dict[bytes, byt
         streams.write(working_copy, stream, [*absent, new_head.value()], [stream.head_row()], bytes_max)
     for group, last in passing:
         _put_group(working_copy, bytes_max, group, last)
+
+
+def _has_row(stream: Stream, row: bytes) -> bool:
+    """Returns whether a stream has a saved row. An entry is known by its id and its fields, because the rest of its name tells
+    the writer, which RESTORE and an import do not keep.
+    """
+    if stream.row(row[NAME]) is not None:
+        return True
+    start = row[: ENTRY_ID.stop]
+    return row.startswith(ENTRIES) and any(each.value[PAYLOAD] == row[PAYLOAD] for each in stream.rows(start, start))
 
 
 def _put_group(working_copy: WorkingCopy, bytes_max: int, group: Group, last: bytes | None) -> None:

@@ -12,7 +12,7 @@ from itertools import chain, islice
 from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct, msgpack
-from xxhash import xxh3_128_intdigest
+from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.merging import versions
@@ -31,6 +31,7 @@ from ringwise.core.slices import paced
 STRING = ""  # This is the role of a string or a counter. Any other type has the content type of its members.
 PART_MEMBERS_MAX = 500
 MEMBER_BYTES = 20  # An encoded member takes so much beside its name and its value.
+COUNTED_MAX = 500_000  # Of so many different elements of a list, the repetitions are counted. That takes 40 MB.
 PART_BYTES = 128 * 1024  # The last member of a part may go beyond this size.
 
 Number: TypeAlias = Annotated[int, Meta(ge=0, le=2**63 - 1)]
@@ -47,6 +48,9 @@ class Member(Struct, array_like=True, gc=False):
         Number
     ] = ()  # These stamps identify a number: the origins of a counter (V9), or else that of the value.
     is_counter: bool = False  # It was never set, but has begun at zero.
+    occurrence: Number = (
+        0  # 1 for the first element of a list with this value, and so on. With 0, only its position counts.
+    )
 
 
 class SavedPart(Struct, array_like=True):
@@ -57,6 +61,7 @@ class SavedPart(Struct, array_like=True):
     members: list[Member]  # A string has one member if it is a number, and none otherwise.
     siblings: list[SavedSibling] = []  # These are the versions of a string, the newest first.
     sessions: bytes = b""  # This context has the increments of RW.INCR that a string includes.
+    index: Number = 0  # So many members are in earlier parts.
 
     @property
     def size_bytes(self) -> int:
@@ -99,15 +104,28 @@ def parts_of(record: bytes, shown: Sibling, wall_ms: int) -> Iterator[SavedPart]
     stream = stream_in(record, wall_ms) if role == STREAM.entry else None
     groups = _groups_of(stream) if stream else []
     members: list[Member] = []
-    size_bytes = 0
-    for member in _members_of(record, role, wall_ms):
+    size_bytes = index = 0
+    all_ = _members_of(record, role, wall_ms)
+    for member in _numbered(all_) if role == LIST.entry else all_:
         if len(members) == PART_MEMBERS_MAX or size_bytes >= PART_BYTES:
-            yield SavedPart(role, shown.expiry_ms, members + groups)
+            yield SavedPart(role, shown.expiry_ms, members + groups, index=index)
+            index += len(members)
             members = []
             size_bytes = 0
         members.append(member)
         size_bytes += len(member.name) + len(member.value)
-    yield SavedPart(role, shown.expiry_ms, members + groups)
+    yield SavedPart(role, shown.expiry_ms, members + groups, index=index)
+
+
+def _numbered(members: Iterator[Member]) -> Iterator[Member]:
+    """Yields the elements of a list, each with its `occurrence`."""
+    counts: dict[int, int] = {}
+    for member in members:
+        digest = xxh3_64_intdigest(member.value)
+        member.occurrence = counts.get(digest, 0) + 1
+        if len(counts) < COUNTED_MAX or digest in counts:
+            counts[digest] = member.occurrence
+        yield member
 
 
 def fingerprint(record: bytes, shown: Sibling, wall_ms: int, members_max: int | None = None) -> tuple[int, bytes]:

@@ -2,6 +2,8 @@
 
     position   path | tag        path: at an end, the stamp of the push, negative on the left; in the middle, as long as needed
                                  tag: 8 bytes that stand for the write, so two pushes at the same time get different positions
+    stored     a list that is written as a whole, as by RESTORE, lies between all left and all right pushes:
+               middle | 2 | stamp of the write | tag | index
 
 Positions are compared as fractions of bytes, so there is room between any two (Weiss et al. 2009, Logoot). A pop removes the
 versions that it has seen. So a partition loses no element, and one may be popped on both sides. The pushes of both sides end up
@@ -27,8 +29,8 @@ from ringwise.core.data.types.or_map import LIST, Fields, Kind, entry_of
 from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE
 
 ENTRY = LIST.entry
-# The flags of an entry that LSET, LINSERT or a copy has written. Any other has a position of the usual length, which it
-# shares with no other such entry. So the values of those sort as their positions do.
+# The flags of an entry that LSET, LINSERT, a copy or a store has written. Any other has a position of the usual length, which
+# it shares with no other such entry. So the values of those sort as their positions do.
 EDITED = 1
 
 _PATH_BYTES = 9
@@ -42,6 +44,12 @@ _BEFORE_ELEMENT = _HEAD[-1:]
 _ELEMENT_AT = len(_HEAD)
 _PATH = slice(len(_LENGTH), len(_LENGTH) + _PATH_BYTES)  # of the value of an entry
 _STEPS = 256  # an insertion takes one of so many parts of the room
+RETURNED = (
+    _MIDDLE.to_bytes(_PATH_BYTES) + b"\1"
+)  # A merge puts this before a position, to place it before the stored ones.
+STORED = _MIDDLE.to_bytes(_PATH_BYTES) + b"\2"
+STORED_END = _MIDDLE.to_bytes(_PATH_BYTES) + b"\3"
+_STORED_STAMP = slice(len(STORED), len(STORED) + 8)
 _NONE: Mapping[Position, Row] = {}
 
 
@@ -253,6 +261,29 @@ def pushed(
         (ENTRY, b"".join((_LENGTH, (first + sign * at).to_bytes(_PATH_BYTES, "big"), tag, element)))
         for at, element in enumerate(elements)
     ]
+
+
+def stored_position(stamp: int, tag: bytes, index: int) -> Position:
+    """Returns the position of an element of a list that is written as a whole, without its earlier positions."""
+    return b"".join((STORED, stamp.to_bytes(8), tag[:4], index.to_bytes(4), b"\1"))
+
+
+def stamp_in(position: Position) -> int:
+    """Returns the stamp of the push or the store that has made a position. For an insertion, it is near that of a neighbour."""
+    position = position.removeprefix(RETURNED)
+    if position.startswith(STORED):
+        return int.from_bytes(position[_STORED_STAMP])
+    return min(abs(_path(position, _PATH_BYTES) - _MIDDLE), 2**64 - 1)
+
+
+def bounds_of_stores(stamp: int) -> tuple[Position, Position]:
+    """Returns the positions between which the elements lie that were stored with this stamp."""
+    return STORED + stamp.to_bytes(8), STORED + min(stamp + 1, 2**64 - 1).to_bytes(8)
+
+
+def bounds_of_pushes(stamp: int) -> tuple[Position, Position]:
+    """Returns the positions between which the elements lie that were pushed before this stamp."""
+    return (_MIDDLE - stamp).to_bytes(_PATH_BYTES), (_MIDDLE + stamp).to_bytes(_PATH_BYTES)
 
 
 def inside(lower: Sibling, upper: Sibling, tag: bytes) -> Position:

@@ -105,7 +105,7 @@ def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replace
         return False
     size = _place_large(view, source, target, bucket, replaces, moves=True)
     may_follow = not (view.is_atomic or versions.is_plain(shown))
-    if not (_place(view, record, target, bucket, replaces, may_follow) if size is None else size):
+    if not (_place(view, record, target, bucket, replaces) if size is None else size):
         return False
     if not isinstance(view, PlanView):
         view.delete([source])
@@ -154,9 +154,7 @@ def _place_large(
     return size
 
 
-def _place(
-    view: View, record: bytes, target: bytes, bucket: Node | None, replaces: bool, keeps_positions: bool = False
-) -> bool:
+def _place(view: View, record: bytes, target: bytes, bucket: Node | None, replaces: bool) -> bool:
     """Writes the value of a record to the target key in one step, and returns whether it was written. It is not written if
     the record has no live value, or if the target exists and `replaces` is False.
     """
@@ -164,7 +162,7 @@ def _place(
         return False
     flags = version.flags
     copied = partial(copied_values, record, version)
-    if keeps_positions and version.content_type == LIST.entry:
+    if version.content_type == LIST.entry:  # S13: a merge knows the elements by their positions.
         flags = WITH_POSITIONS
         copied = partial(copied_entries, record)
     values = view.at_length(copied, view.wall_ms)
