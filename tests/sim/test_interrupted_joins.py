@@ -8,7 +8,7 @@ from tests.sim.day import Caller, Day
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import is_memory_row, key_of
 from ringwise.core.repair.bootstrap import FLUSHED_FROM, Bootstrap
-from ringwise.sim.checks.anti_entropy import live_records
+from ringwise.sim.checks.anti_entropy import ROUNDS_MAX, live_records, run_round
 from ringwise.sim.small_ring import small_ring
 from ringwise.sim.small_trees import small_trees
 from ringwise.storage.store import Store
@@ -159,6 +159,33 @@ def test_a_new_owner_keeps_a_cached_key_only_if_a_majority_has_it(holders):
     day.until(lambda: not any(leaving in first.node.topology.serving[slot_of_row(each)] for each in moving))
     copies = {sum(row_key in cached_records(each) for each in day.machines[:3]) for row_key in moving}
     assert copies == {1 if holders == 1 else 3}
+
+
+@pytest.mark.long
+def test_a_nearly_empty_cache_loses_nothing_if_a_node_is_killed_during_a_join():
+    """The links of the newcomer break now and then, so two owners of some keys get them only as hints."""
+    day = Day(nodes=4, spares=1, hints=True, repairs=True)
+    *living, killed, new = day.machines
+    first = living[0]
+    assert day.call(first, "FLUSHDB") == b"OK"
+    assert not isinstance(day.call(first, "RW.BUCKET", "SET", "0", "ENGINE", "memory"), Exception)
+    day.settle()
+    new.join(first.name)
+    day.until(lambda: new.node.topology.formed, 1)
+    killed.crash(power=False)
+    callers = []
+    for number in range(600):
+        if number % 30 == 0:
+            day.cluster.network.break_between(day.rng.choice(living).name, new.name)
+        callers.append(Caller(day.rng.choice(living), "SET", f"cached:{number}", "v"))
+        day.wait(1)
+    day.wait(5_000)
+    killed.start()
+    day.settle()
+    assert not all(run_round(day.cluster) for _ in range(ROUNDS_MAX))
+    written = [f"cached:{number}" for number, each in enumerate(callers) if each.replies == [b"OK"]]
+    assert len(written) > 500 and None not in day.call(first, "MGET", *written)
+    assert not any(node.eviction.evicted for node in day.cluster.nodes)
 
 
 def cached_records(machine):
