@@ -11,12 +11,13 @@ from tests.core.transcript import Scene
 from tests.server.fake import Connection
 from tests.server.racing import encoded
 
+from ringwise.core.cluster.ring import slot_of, tag_of
 from ringwise.core.consensus.chosen import Writer
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import key_of
 from ringwise.core.errors import UnknownOutcome
 from ringwise.core.operations import receipt
-from ringwise.core.operations.internal_keys import is_internal_key
+from ringwise.core.operations.internal_keys import is_internal_key, origin_of, receipt_key
 from ringwise.core.replication import receipts
 
 TIMEOUT_MS = 100
@@ -99,6 +100,41 @@ def test_a_step_takes_effect_once(step, fault):
 )
 def test_a_job_survives_the_owner_that_has_popped_it(step):
     assert [*problems("dies", *STEPS[step])] == []
+
+
+NAMES = {"a brace": "jobs}", "an empty tag": "{}jobs", "swapped braces": "}jobs{", "the longest": "j" * (16 * 1024 - 6)}
+
+
+def beside_k(start):
+    """Returns a key that begins so, and has the owners of k."""
+    return next(key for number in count() if slot_of((key := f"{start}{number:06}").encode()) == slot_of(b"k"))
+
+
+@pytest.mark.parametrize("start", NAMES.values(), ids=list(NAMES))
+def test_a_job_survives_its_owner_whatever_the_name_of_its_list(start):
+    key = beside_k(start)
+    assert [*problems("dies", f"RPUSH {key} x y z", f"RPOP {key}", "z", f"LRANGE {key} 0 -1", "[x, y]")] == []
+
+
+@pytest.mark.parametrize("start", ["jobs", "jobs}"])
+def test_owners_finish_an_open_pop_by_themselves_whatever_the_name_of_its_list(start):
+    key = beside_k(start)
+    queue = Queue(f"RPUSH {key} x y")
+    queue.command("drop", "a>bc", "AcceptStep")
+    queue.command("a>", f"RPOP {key}")
+    queue.command("crash", "a")
+    queue.command("start", "a")
+    queue.command("heal")
+    node = queue.node("a")
+    assert node.step_acceptor.is_open(name := node.bucket.row_key(key.encode()))
+    queue.command("tick", str(10 * TIMEOUT_MS))
+    assert not node.step_acceptor.is_open(name)
+
+
+@pytest.mark.parametrize("group", [b"jobs", b"jobs}1", b"{}", b"}{", b"a{b", b"a}\n"])
+def test_the_key_of_a_receipt_is_in_its_group_and_names_its_origin(group):
+    key = receipt_key(group, run := bytes(range(10)), 77, 5)
+    assert (tag_of(key), slot_of(key), origin_of(key)) == (group, slot_of(group), (run, 77))
 
 
 @pytest.mark.parametrize("fault", ["is cut off", "is paused"])

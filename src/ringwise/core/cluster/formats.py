@@ -18,6 +18,7 @@ class Format(IntEnum):
     BACKUP_LAYOUTS = 14  # 0.6.0: the snapshots of a backup share their members and owners, and not their epoch (S8)
     # 0.8.0: a directory has disk marks, which a node of an older release would not keep up to date (T9)
     DISK_MARKS = 16
+    GROUP_SUFFIXES = 18  # 0.10.0: the key of a receipt may name its group at its end, instead of by a hash tag (R19)
     EVICTION_MARKS = 18  # 0.10.0: nodes store and tell each other up to which stamp a cache has evicted (S7)
 
 

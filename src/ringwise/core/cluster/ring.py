@@ -16,6 +16,7 @@ Invariant: the points of a node depend only on its *name* and on numbers, never 
 process computes the same circle, and a node that lost its disk has the same points under its old name.
 """
 
+import re
 from binascii import crc_hqx
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
@@ -36,6 +37,8 @@ GROUPED = OWN_RANGES * OWN_NUMBERS_EACH  # added to the number of a grouped buck
 _OWN_BUCKETS = OWN_NUMBERS >> 8  # the first byte of the row keys of these buckets, at least
 POSITIONS_END = ALL_SLOTS << POSITION_BITS  # behind every position
 HASHTAG = ord("{")  # finding a byte by its number costs a third
+# No hash tag can contain a `}`. So the receipt (R19) of a key such as `jobs}1` names its group at its end.
+_group_at_end = re.compile(rb"\{\}receipt:[0-9a-f]{20}:[0-9a-f]+:[0-9a-f]+:(.+)", re.DOTALL).fullmatch
 CIRCLE_BITS = 128
 VIRTUAL_NODES = 256  # for each unit of weight: shares then differ by 12 %, and placement.py evens them out
 VIRTUAL_NODES_MIN = 100  # a light node, too, shares slots with many others
@@ -46,9 +49,7 @@ def slot_of(key: bytes) -> int:
     16,384.
     """
     # hot path
-    if HASHTAG in key and (end := key.find(b"}", start := key.find(b"{") + 1)) > start:
-        key = key[start:end]
-    return crc_hqx(key, 0) & 16383
+    return crc_hqx(tag_of(key) if HASHTAG in key else key, 0) & 16383
 
 
 def tag_of(key: bytes) -> bytes:
@@ -57,9 +58,16 @@ def tag_of(key: bytes) -> bytes:
 
     An empty `{}` is no hash tag.
     """
-    if HASHTAG in key and (end := key.find(b"}", start := key.find(b"{") + 1)) > start:
+    if HASHTAG not in key:
+        return key
+    if (end := key.find(b"}", start := key.find(b"{") + 1)) > start:
         return key[start:end]
-    return key
+    return receipt[1] if (receipt := _group_at_end(key)) else key
+
+
+def can_be_tag(group: bytes) -> bool:
+    """Returns whether a hash tag can name this group. Otherwise, the group has only one key of a client: the group's name."""
+    return b"}" not in group
 
 
 def own_range(number: int) -> int | None:

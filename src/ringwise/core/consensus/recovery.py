@@ -17,6 +17,7 @@ from math import inf
 from typing import NamedTuple, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.ring import can_be_tag
 from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consensus.step_pause import StepPause
 from ringwise.core.consensus.vote_table import SETTLED, GroupVotes, lane_of
@@ -188,7 +189,8 @@ class Settling(NodeProtocol):
     def _run_empty_step(self, name: bytes, group: GroupVotes) -> None:
         bucket = self._buckets.get(int.from_bytes(name[:BUCKET_NUMBER_BYTES], "big"))
         if bucket is not None and self._peers.me in self._topology.serving[group.slot]:
-            self._finish(b"{%b}" % key_of(name), _LEVELS.get(group.scope, STRONG), bucket)
+            tag = key_of(name)
+            self._finish(b"{%b}" % tag if can_be_tag(tag) else tag, _LEVELS.get(group.scope, STRONG), bucket)
 
     def _tell_all(self, name: bytes, group: GroupVotes, notices: _Notices) -> bool:
         """Adds a message to `notices` for each other owner of the group in this data centre. The message says that the

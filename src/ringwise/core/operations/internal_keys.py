@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import re
 
-is_internal_key = re.compile(rb"(?:decision|\{[^}]+\}receipt):([0-9a-f]{20}):([0-9a-f]+):[0-9a-f]+").fullmatch
+from ringwise.core.cluster.ring import can_be_tag
+
+is_internal_key = re.compile(
+    rb"(?:decision|\{[^}]+\}receipt|(?P<untagged>\{\})receipt)"
+    rb":(?P<run>[0-9a-f]{20}):(?P<stamp>[0-9a-f]+):[0-9a-f]+(?(untagged):.+)",
+    re.DOTALL,
+).fullmatch
 
 # An import collects a large value in a temporary key, whose name ends with this and with random digits (S8).
 TEMPORARY = b":ringwise-import:"
@@ -22,7 +28,9 @@ def decision_key(run: bytes, stamp: int, chance: int) -> bytes:
 
 
 def receipt_key(group: bytes, run: bytes, stamp: int, chance: int) -> bytes:
-    return b"{%b}receipt:%b:%x:%x" % (group, run.hex().encode(), stamp, chance)
+    """Returns a unique key in this group, for a receipt. The other arguments are those of `decision_key`."""
+    unique = b"receipt:%b:%x:%x" % (run.hex().encode(), stamp, chance)
+    return b"{%b}%b" % (group, unique) if can_be_tag(group) else b"{}%b:%b" % (unique, group)
 
 
 def origin_of(key: bytes) -> tuple[bytes, int] | None:
@@ -32,4 +40,4 @@ def origin_of(key: bytes) -> tuple[bytes, int] | None:
     An *internal key* stores a transaction's decision to commit or abort, or the reply to a forwarded command.
     """
     match = is_internal_key(key)
-    return (bytes.fromhex(match[1].decode()), int(match[2], 16)) if match else None
+    return (bytes.fromhex(match["run"].decode()), int(match["stamp"], 16)) if match else None

@@ -18,6 +18,8 @@ from functools import partial
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.formats import Format
+from ringwise.core.cluster.ring import can_be_tag
 from ringwise.core.consistency import EACH, LOCAL, MAJORITY, RAISED_LOCAL_QUORUM, RAISED_QUORUM, Level
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Busy, Cause, Failure, QuorumNotReached, UnknownOutcome, as_unknown
@@ -119,7 +121,7 @@ class Receipts(NodeProtocol):
         group = bucket.group_of(key)
         strict = self._strict(level, bucket.slot_of(key))
         name = receipt_key(group or _ANY_TAG, self._dots.prefix, self._clock.issue(), self._rng.getrandbits(32))
-        if strict is None or bucket.group_of(name) != group or len(name) > self._config.key_bytes_max:
+        if strict is None or not (can_be_tag(group) or self._topology.allows(Format.GROUP_SUFFIXES)):
             return False
         if bucket.grouped:
             sink.hold_back_others()
