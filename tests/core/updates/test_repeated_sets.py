@@ -132,3 +132,38 @@ def test_a_set_that_a_later_set_has_replaced_succeeds_beside_an_update(monkeypat
     told = [reply for line in lines for reply in scene.command(*line)]
     assert sorted(told) == ["a< OK", "a< OK", "a< third", "d< OK"]
     assert scene.command("a>", "RW.AT all GET k") == ["a< step"]
+
+
+@pytest.mark.found_a_bug  # seed 7000003 of --mixed
+@pytest.mark.parametrize("far", [("tick", 10), ("crash", "e"), ("cut", "a>e")], ids=lambda line: line[0])
+def test_a_hidden_set_waits_for_the_owners_of_its_datacenter_whatever_distant_ones_do(far, monkeypatch):
+    """The first answer reports a second SET, and a step replaces both. The next answer shows that the second came later."""
+    monkeypatch.setattr(Scene, "first_buckets", (BucketRules(n=4),))
+    monkeypatch.setattr(Scene, "owner_count", 5)
+    scene, at = Scene(5, FAST, tuple("xxxxy")), "RW.AT local_quorum"
+    scene.command(*far)
+    lines = [
+        ("hold", "a>cd"),
+        ("hold", "bc>a"),
+        ("a>", f"{at} SET k first"),
+        ("tick", 10),
+        ("d>", f"{at} SET k second"),
+    ]
+    lines += [("a>", f"{at} GETSET k step"), ("deliver", "a>d"), ("deliver", "a>c"), ("deliver", "c>a")]
+    told = [reply for line in (*lines, ("deliver",), ("tick", 300)) for reply in scene.command(*line)]
+    assert sorted(told) == ["a< OK", "a< second", "d< OK"]
+    assert scene.command("a>", f"{at} GET k") == ["a< step"]
+
+
+@pytest.mark.found_a_bug  # seed 7040040 of --mixed
+@pytest.mark.parametrize(("update", "value"), [("DEL k", "nil"), ("GETSET k late", "late")])
+def test_a_set_that_has_ended_in_another_datacenter_is_not_written_again_above_an_update(update, value, monkeypatch):
+    """The owners in y get the SET while another step has the lease there, so they report it to whoever hides it."""
+    monkeypatch.setattr(Scene, "owner_count", 6)
+    scene = Scene(6, FAST, tuple("xxxyyy"))
+    lines = [("tick", 10), ("hold", "abc>def"), ("hold", "def>abc"), ("stall", "d>ef", "AcquireLease")]
+    lines += [("d>", "PERSIST k"), ("f>", "SET k early"), ("tick", 10), ("a>", update)]
+    lines += [("deliver", "abc>def"), ("deliver",), ("tick", 300)]
+    told = [reply for line in lines for reply in scene.command(*line)]
+    assert told[0] == "f< OK" and len(told) == 3
+    assert scene.command("a>", "RW.AT all GET k") == [f"a< {value}"]

@@ -105,6 +105,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     stored_at: NodeId = b""  # an owner that has acknowledged all rows already (R12)
     are_others_spare: bool = False  # the syncs of `stored_at` and of this node are enough, and no others count (R7)
     apart: int = _NO_CODE  # the code of the batch that `open_apart` has made of it
+    lacks_owner: bool = False  # An owner whose answer would count seems to be down, or has missed a write.
     sent_again: frozenset[int] = frozenset()  # positions that were copied into batches for new owners (T4)
     greater_stamps: dict[int, int] = field(
         default_factory=dict
@@ -137,6 +138,11 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         The prefix identifies the bucket, and changes with each flush of the bucket (T5).
         """
         return self.rows[0][1][:BUCKET_BYTES] if self.rows else b""
+
+    def note_lack(self, owner: NodeId) -> None:
+        """Notes that an owner seems to be down, or has missed or refused some of the writes."""
+        self.is_healthy = False
+        self.lacks_owner |= owner not in self.replicas.distant
 
     def may_follow_greater_stamp(self, position: int) -> bool:
         """Returns whether the SET at this position may have begun after a majority of the owners had stored a version with a

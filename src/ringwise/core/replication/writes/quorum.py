@@ -147,6 +147,7 @@ class WriteQuorum(NodeProtocol):
                 continue
             batch.pending[request] = None
             if not batch.is_healthy and not self._peers.is_up(owner):
+                batch.note_lack(owner)
                 for replicas, some in batch.by_set(positions):
                     self._ask_fallback(batch, owner, replicas, some)
         if not batch.local:
@@ -273,7 +274,7 @@ class WriteQuorum(NodeProtocol):
         only the rest get hints (R2). If this node has no copy of the batch, it neither keeps hints nor asks a fallback node.
         """
         batch = request.batch
-        batch.is_healthy = False
+        batch.note_lack(request.owner)
         if not batch.local:
             return
         if not (batch.blind or batch.is_repair or request.stands_for):
@@ -373,11 +374,17 @@ class WriteQuorum(NodeProtocol):
             self._objected[batch.id] = batch
             self._objection_deadlines.note_new()
         self._count(batch, request.owner, [i for i in fresh if i not in shadowed])
-        voters = {each.peer for each in batch.pending}
-        if batch.replicas.distant:  # a local level
-            voters -= self._topology.distant
-        if not (batch.blind and batch.is_healthy and voters):
-            self._count_objections(batch, () if batch.is_healthy else self._contested(batch))
+        self._count_objections(batch, self._waiting_sets(batch))
+
+    def _waiting_sets(self, batch: WriteBatch) -> Container[int]:
+        """Returns the positions of the hidden SETs whose objections have to wait for the answers of other owners."""
+        if not (batch.objections and batch.blind):
+            return ()
+        if batch.lacks_owner:
+            return self._contested(batch)
+        if all(each.peer in batch.replicas.distant for each in batch.pending):
+            return ()
+        return {position for _, _, positions in batch.objections for position in positions}
 
     def _count_objections(self, batch: WriteBatch, spared: Container[int] = ()) -> None:
         """Counts the objections that were put aside, and notes their greater stamps, so that the SETs are written again.
@@ -439,9 +446,9 @@ class WriteQuorum(NodeProtocol):
                     reply.contested.append(at)  # the write of that update may come later than its release
                     reply.leaseholders.append(own)
                     leaseholders.add(own)
-                is_doubtful = leaseholders if batch.is_healthy else leaseholders - objectors - batch.tally.answered(i)
+                is_doubtful = leaseholders - objectors - batch.tally.answered(i) if batch.lacks_owner else leaseholders
                 local = self._store.find(batch.slots[i], batch.row_keys[i]) if is_doubtful else None
-                needs_answers = batch.need > 2 and batch.is_healthy and batch.may_follow_greater_stamp(i)
+                needs_answers = batch.need > 2 and not batch.lacks_owner and batch.may_follow_greater_stamp(i)
                 if local and (needs_answers or not versions.is_replaced(batch.records[i], local)):
                     found.add(i)
         return found
@@ -472,7 +479,7 @@ class WriteQuorum(NodeProtocol):
             request.is_far_behind = True  # it fetches the rest in pages, and takes the new changes alone meanwhile
             if self._ask(request):
                 return
-        batch.is_healthy = False
+        batch.note_lack(request.owner)
         linearizable = [position for position, reason in refused if reason == messages.LINEARIZABLE]
         if linearizable and request in batch.pending:
             request.count_answer(self._peers, linearizable)
@@ -567,7 +574,7 @@ class WriteQuorum(NodeProtocol):
 
         Some nodes may have stored these writes, so their clients are told that the outcome is unknown.
         """
-        waiting_sets = self._contested(batch) if batch.objections and not batch.is_healthy else ()
+        waiting_sets = self._waiting_sets(batch)
         self._count_objections(batch, waiting_sets)
         tally = batch.tally
         own = {batch.place} if batch.state is AWAITS_LOG else set()
