@@ -4,7 +4,8 @@
 
 Five nodes have default settings, and the late one is 10 ms away. It is paused for two seconds when the first, second, … packet
 of its step is on its way, and that packet waits, too. The races are in checks/consistency/late_races.py. It needs user namespaces
-(harness/network.py), and libfaketime for the last race, in which the clock of the late node is two seconds ahead.
+(harness/network.py), and libfaketime for the last race, in which the clock of the late node is 0.8 s ahead: too little
+for it to use the time of the others.
 
 Ends with 1 if the replies of a race fit no serial order.
 """
@@ -85,7 +86,7 @@ def set_clock_ahead(cluster: Cluster) -> None:
     if (library := faketime_library()) is None:
         raise BenchmarkError("libfaketime is not installed: scripts/debian-packages libfaketime")
     cluster.restart(
-        LATE, ("env", f"LD_PRELOAD={library}", "FAKETIME=+2s", "FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1")
+        LATE, ("env", f"LD_PRELOAD={library}", "FAKETIME=+0.8s", "FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1")
     )
 
 

@@ -51,8 +51,10 @@ class TurnClock:
         "_resumed_ms",
         "_slept_ms",
         "_was_paused",
+        "is_corrected",
         "jump_max_ms",
         "jumped",
+        "lead_ms",
         "machine_ms",
         "now_ms",
         "old_input_until_ms",
@@ -82,9 +84,11 @@ class TurnClock:
         self.jump_max_ms = jump_max_ms
         self.jumped = False  # a jump is being ignored
         self.uncertainty_ms = 0  # how far the clock of another member is from this one, at most
+        self.lead_ms = 0  # how far stamps may be ahead, also by a fast clock that is no longer used
         # Slow clocks of the past: how far each is behind, and the wall-clock time until which it may have computed ends of locks.
         self.slow_clocks: list[tuple[int, int]] = []
-        self.skew_ms = 0  # how far the machine's clock is ahead of a majority of the members; 0: it is right
+        self.is_corrected = False  # the node uses the time of the others
+        self.skew_ms = 0  # how far the machine's clock is ahead of theirs, if that is too far to take writes
         # Wall-clock time minus monotonic time:
         self._offset_ms: float | None = None  # when the machine's clock was last believed
         self._greatest_offset_ms = -inf  # of all that were believed
@@ -101,7 +105,7 @@ class TurnClock:
         self.machine_ms = machine_ms
         self.now_ms = now_ms
         offset_ms = machine_ms - now_ms
-        if self.skew_ms:
+        if self.is_corrected:
             self.wall_ms = int(self._majority_offset_ms + now_ms)
             return offset_ms
         if offset_ms > self._greatest_offset_ms:
@@ -200,18 +204,19 @@ class TurnClock:
         """
         return max([self.uncertainty_ms, *(lag_ms for lag_ms, until_ms in self.slow_clocks if written_ms <= until_ms)])
 
-    def skewed(self, right_ms: float, skew_ms: float) -> None:
-        """Makes the node use the time of the majority of the members instead of its machine's clock. The machine's clock is
-        `skew_ms` ahead of the majority, or behind if that is negative. `right_ms` is the majority's time minus this node's
-        monotonic time.
+    def correct(self, right_ms: float, skew_ms: int) -> None:
+        """Makes the node use the time of the other members instead of its machine's clock. `right_ms` is their time minus
+        this node's monotonic time. Unless `skew_ms` is 0, the node also refuses writes, and names that skew.
         """
         self._majority_offset_ms = right_ms
-        self.skew_ms = round(skew_ms)
+        self.is_corrected = True
+        self.skew_ms = skew_ms
         self.jumped = False
         self.begin(self.machine_ms, self.now_ms)
 
     def right(self) -> None:
         """Makes the node go by its machine's clock again, which has turned out to be right."""
+        self.is_corrected = False
         self.skew_ms = 0
         self._offset_ms = None
         self._greatest_offset_ms = -inf

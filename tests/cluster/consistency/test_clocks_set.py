@@ -1,16 +1,45 @@
-"""V7 on real nodes: two of three run a day ahead, by libfaketime, and then the clocks are set right."""
+"""V7 on real nodes, whose clocks libfaketime sets wrong, and right again."""
 
 from __future__ import annotations
 
 import subprocess
-import sys
 from contextlib import ExitStack
-from pathlib import Path
+from functools import partial
 
 import pytest
 import redis
 from harness import servers
 from tests.cluster.conftest import behind_a_false_clock
+
+
+def status_of(node):
+    command = [servers.RINGWISE, "status", "--port", str(node.port)]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.long
+def test_one_clock_that_is_seconds_off_is_named_and_changes_no_time_to_live(tmp_path):
+    (clock := tmp_path / "clock").write_text("+20s\n")
+    with ExitStack() as stack:
+        nodes = servers.serve(stack, tmp_path)
+        clients = [stack.enter_context(redis.Redis("127.0.0.1", node.port)) for node in nodes]
+        nodes[2].stop()
+        nodes[2].start(behind_a_false_clock(clock))
+        servers.until(nodes[2].takes_writes, "n3 takes writes")
+
+        def says(text):
+            return text in " ".join(status_of(nodes[0]).stdout.split())
+
+        for offset, text in ("+20s", "20 s ahead of"), ("-20s", "20 s behind"), ("+1s", "1 s ahead of"):
+            clock.write_text(f"{offset}\n")
+            servers.until(partial(says, f"n3: this machine's clock is {text} that of n1, n2"), "status names n3", 30)
+            for writer in clients:
+                assert writer.set("key", offset, ex=10)
+                assert [(each.get("key"), 5 < each.ttl("key") <= 10) for each in clients] == [
+                    (offset.encode(), True)
+                ] * 3
+        clock.write_text("+0s\n")
+        servers.until(lambda: status_of(nodes[0]).returncode == 0, "all is well")
 
 
 @pytest.mark.long
@@ -21,9 +50,7 @@ def test_the_cluster_recovers_without_restarts_and_stays_well_after_them(tmp_pat
         nodes = servers.serve(stack, tmp_path)
         clients = [stack.enter_context(redis.Redis("127.0.0.1", node.port)) for node in nodes]
 
-        def status():
-            command = [Path(sys.executable).with_name("ringwise"), "status", "--port", str(nodes[0].port)]
-            return subprocess.run(command, capture_output=True, text=True, check=False)
+        status = partial(status_of, nodes[0])
 
         def restart(some, behind=()):
             for node in some:

@@ -38,7 +38,7 @@ def test_no_reader_sees_half_a_transfer_from_a_linearizable_key(tmp_path):
 
 @pytest.mark.long
 def test_a_long_script_hides_no_set_while_a_clock_is_ahead(tmp_path):
-    (clock := tmp_path / "clock").write_text("+2s\n")
+    (clock := tmp_path / "clock").write_text("+0.8s\n")  # From a second on, the node would use the time of the others.
     with ExitStack() as stack, ThreadPoolExecutor(1) as pool:
         nodes = servers.serve(stack, tmp_path, count=5)
         nodes[4].stop()

@@ -187,7 +187,7 @@ def test_a_lock_does_not_expire_when_a_clock_is_set(step_ms: int, number: int) -
 def test_a_lock_does_not_expire_when_a_slow_clock_is_set_right(number: int) -> None:
     """Seed 518 with --linearizable: the end of the lock was computed by the slow clock, and no clock is that slow any more."""
     cluster, heard = Cluster(), Heard()
-    slow, wrong_ms = cluster.nodes[number], 4_000
+    slow, wrong_ms = cluster.nodes[number], 800  # too little for the node to use the time of the others
 
     def begin(node: Node) -> None:
         node.begin(cluster.wall_ms - (wrong_ms if node is slow else 0), cluster.now_ms)
