@@ -17,6 +17,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling
 from ringwise.core.operations.working_copy import WorkingCopy
+from ringwise.core.peers import clock_skew
 from ringwise.core.replication.merge_functions import MergeFunctions
 from ringwise.core.replication.writes.write import WriteCoordinator
 from ringwise.sim import machine
@@ -27,6 +28,7 @@ from ringwise.sim.workload import POLICIES
 
 PARTITIONS = replace(NETWORK, mix=POLICIES)
 CRASHES = replace(KILLS, mix=POLICIES)
+CLOCKS = replace(PARTITIONS, nodes=5, faults=("skew", "break", "break"))
 
 
 def siblings_shown_although_the_last_write_wins(patch: Patch) -> None:
@@ -78,7 +80,12 @@ def one_sibling_not_merged(patch: Patch) -> None:
     patch.setattr(machine, "union", without_the_first)
 
 
+def a_skew_of_seconds_is_not_corrected(patch: Patch) -> None:
+    patch.setattr(clock_skew, "SKEW_MS", 30_000.0)
+
+
 FAULTS: list[Fault] = [
+    (a_skew_of_seconds_is_not_corrected, CLOCKS, {"expired"}),
     (siblings_shown_although_the_last_write_wins, PARTITIONS, {"policy"}),
     (oldest_version_wins, PARTITIONS, {"siblings", "value"}),
     (no_expiry_for_updates, CRASHES, {"expired"}),
@@ -97,7 +104,7 @@ def test_a_deliberate_fault_is_caught(
     expect_caught(fault, scenario, checks, monkeypatch)
 
 
-@pytest.mark.parametrize("scenario", [PARTITIONS, CRASHES], ids=["partitions", "crashes"])
+@pytest.mark.parametrize("scenario", [PARTITIONS, CRASHES, CLOCKS], ids=["partitions", "crashes", "clocks"])
 @pytest.mark.long
 def test_the_scenarios_have_no_violation_without_the_faults(scenario: Scenario) -> None:
     for seed in range(3):

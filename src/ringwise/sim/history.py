@@ -26,6 +26,7 @@ FLUSH_TIMEOUT_MS = 6_000.0  # more than the deadline of the node
 
 # Buckets beside the default one. The first letter of a key names its bucket.
 OTHER = 3
+UNCORRECTED_MS_MAX = 2_000  # V7: a second of skew, and as much for the error of the slowest measurement
 LAST_WINS, EXPIRING, MERGED = 4, 5, 6  # they have rules of their own (checks/bucket_rules.py)
 RULED = {b"w": LAST_WINS, b"t": EXPIRING, b"m": MERGED}
 BUCKETS = {b"b": OTHER, **RULED}
@@ -224,12 +225,14 @@ class History:
     merge_failures_ms: list[float] = field(default_factory=list)
     deaths: list[Death] = field(default_factory=list)
     skews_ms: list[int] = field(default_factory=list)  # how far off clocks were set
+    has_corrected_clocks: bool = False  # Each node with a wrong clock knew the time of a right majority (V7).
     pipelines_from_ms: float = inf  # from when on the order within a pipeline is promised
 
     @property
     def clock_difference_ms(self) -> int:
-        """Returns an upper bound for the difference between any two clocks during the history."""
-        skews_ms = [0, *self.skews_ms]
+        """Returns an upper bound for the difference between the times of any two nodes during the history."""
+        limit_ms = UNCORRECTED_MS_MAX if self.has_corrected_clocks else inf
+        skews_ms = [0, *(int(max(-limit_ms, min(each, limit_ms))) for each in self.skews_ms)]
         return max(skews_ms) - min(skews_ms)
 
     def with_fallbacks(self) -> Iterator[Operation]:

@@ -57,6 +57,7 @@ class Nemesis:
         self._work_ms = [machine.work_ms for machine in self._machines]
         self._over = False
         self.losing = rng.choice(cluster.members)  # the one machine that loses data
+        self.wrong_clocks: set[Machine] = set()
         self._replacing = False
         self._partitions = 0
         self._storms = 0
@@ -357,7 +358,9 @@ class Nemesis:
 
     def _skew(self) -> Fault:
         machine = self._any()
-        machine.skew_ms = self._rng.randint(-SKEW_MS_MAX, SKEW_MS_MAX)
+        skew_ms = self._rng.randint(-SKEW_MS_MAX, SKEW_MS_MAX)
+        machine.skew_ms = skew_ms // 6 if skew_ms % 2 else skew_ms  # Half are too small to be corrected (V7).
+        self.wrong_clocks.add(machine)
         self._history.skews_ms.append(machine.skew_ms)
         yield f"the clock of {machine.name} is now {machine.skew_ms} ms off", 0.0
 
@@ -367,6 +370,7 @@ class Nemesis:
         step_ms = self._rng.choice((-1, 1)) * self._rng.randint(JUMP_MS_MIN, JUMP_MS_MAX)
         usual_ms = machine.skew_ms
         machine.skew_ms = machine.skew_ms + step_ms
+        self.wrong_clocks.add(machine)
         self._history.skews_ms.append(machine.skew_ms)
         yield f"the clock of {machine.name} jumps by {step_ms / 1000:.0f} s", self._between(500, 8_000)
         machine.skew_ms = usual_ms

@@ -120,12 +120,18 @@ class Simulation:
         if scenario.spares:
             nemesis.plan_member_changes(began_ms + 1_000, until_ms - 2_000)
         self.history.pipelines_from_ms = began_ms + FIRST_WRITES_MS
+        lives = {machine: machine.life for machine in cluster.machines}
         workload.start()
         scheduler.run(until_ms)
         nemesis.mend()
         scheduler.run(until_ms + HEAL_MS)
         for client in workload.clients:
             client.leave()
+        self.history.has_corrected_clocks = (
+            2 * len(nemesis.wrong_clocks) < len({machine.host for machine in cluster.machines})
+            and all(machine.life == lives[machine] for machine in nemesis.wrong_clocks)  # A start forgets all clocks.
+            and not (scenario.rough_start or self.history.members_changed or self.history.emptied_ms)
+        )
         self._check(workload, nemesis)
 
     def _check(self, workload: Workload, nemesis: Nemesis) -> None:
