@@ -1,7 +1,7 @@
 """Celery, dramatiq, RQ, arq and BullMQ, unmodified, on five nodes: each task runs once, and none is lost when nodes fail.
 
     python -m checks.compatibility.task_queues [--tasks N] [--only rq] [--victims others] [--kills 1]
-        [--pause] [--redis] [--grouped]
+        [--pause] [--redis] [--grouped] [--workers 2]
 
 Two workers are connected to different nodes, and the sender to that of the second worker. Each task appends its number to a file,
 so the count does not rest on the cluster. Each run has its victims, which get SIGKILL and start again:
@@ -15,6 +15,10 @@ With `--pause`, each also gets SIGSTOP and SIGCONT: ten times for less than a re
 The faults are spread over the first half of the tasks, so that abandoned ones
 come back while the others run.
 `--redis` shows the same for Redis: it has the last run on a redis-server that syncs each write, with one worker.
+
+`--victims paused` is a run of another kind, for RQ and Celery with their default settings. Each of three nodes has `--workers`
+workers, and one node is paused for 1.2 s and for 4 s while they work. Then a redis-server is paused in the same way. On both, as
+many workers must exit, and as many tasks be lost, fail or run twice.
 """
 
 from __future__ import annotations
@@ -25,7 +29,7 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import product
@@ -49,11 +53,19 @@ WORKERS = {
     "bullmq": "bullmq_app",
 }
 VICTIMS = {"none": "no node", "others": "a node without clients", "own": "a worker's server"}
+# With default settings: the worker, and what it says when it is ready.
+DEFAULT_WORKERS = {
+    "celery": ("celery -A celery_defaults worker --concurrency 2 --loglevel info --hostname worker{number}", "ready."),
+    "rq": ("rq.cli worker --url redis://127.0.0.1:{port}", "Listening on"),
+}
+PAUSES_S = 1.2, 4.0
+TASKS_PER_WORKER = 15  # for each pause
 NODES = 5
 # Until the unfinished tasks of a worker go back into the queue: with faults, and without.
 ABANDONED_S, NEVER_S = 5, 3_600
 DOWN_S = ABANDONED_S + 1.0
 SILENT_S_MAX = 90.0  # without a new task; RQ needs more than a minute to find an abandoned one
+DEFAULT_SILENT_S_MAX = 30.0  # with default settings, no task comes back within minutes
 REPEATS_S = 2.0  # after the last task, so that a repetition would be counted
 
 
@@ -77,9 +89,9 @@ class Server(NamedTuple):
         self.start()
         servers.until(partial(servers.answers, self.port), "the killed server answers")
 
-    def pause(self) -> None:
+    def pause(self, pauses_s: Sequence[float] = (*[0.3, 0.5] * 5, DOWN_S)) -> None:
         pid = servers.pids_listening([self.port])[0]
-        for seconds in (*[0.3, 0.5] * 5, DOWN_S):
+        for seconds in pauses_s:
             time.sleep(0.2)
             os.kill(pid, signal.SIGSTOP)
             try:
@@ -88,9 +100,9 @@ class Server(NamedTuple):
                 os.kill(pid, signal.SIGCONT)
 
 
-def _ringwise(stack: ExitStack, directory: Path) -> list[Server]:
+def _ringwise(stack: ExitStack, directory: Path, count: int = NODES) -> list[Server]:
     """In the order of their ids."""
-    nodes = servers.serve(stack, directory, "--membership", "lan", count=NODES)
+    nodes = servers.serve(stack, directory, "--membership", "lan", count=count)
     nodes.sort(key=lambda node: str(servers.ask(node.port, "CLUSTER", "MYID")))
     subprocess.check_output([servers.RINGWISE, "bucket", "set", "1", "--grouped", f"--port={nodes[0].port}"])
     return [Server(node.port, node.start) for node in nodes]
@@ -116,7 +128,7 @@ class Run:
         self._settings = f"RUNS={self._file}", f"ABANDONED_S={abandoned_s}", f"PYTHONPATH={APPS}{os.pathsep}{LIBRARIES}"
         self._programs: list[Process] = []
 
-    def start(self, name: str, server: Server, words: str, *settings: str) -> Process:
+    def start(self, name: str, server: Server, words: str, *settings: str, may_fail: bool = False) -> Process:
         first, *rest = words.split()
         command = [sys.executable, "-m", first]
         if (script := APPS / f"{first}.js").exists():
@@ -129,21 +141,31 @@ class Run:
             *command,
             *rest,
         ]
-        self._programs.append(program := Process(line, self._trial.directory / f"{name}.log"))
+        program = Process(line, self._trial.directory / f"{name}.log")
+        if not may_fail:
+            self._programs.append(program)
         self._trial.callback(_end, program)
         return program
+
+    def call(self, server: Server, words: str) -> str:
+        """Runs a program to its end, and returns what it has printed."""
+        program = self.start("call", server, words)
+        servers.until(lambda: program.popen.poll() is not None, f"{words} ends")
+        if program.popen.returncode:
+            raise BenchmarkError(f"{words} ended with status {program.popen.returncode}:\n{program.tail()}")
+        return program.said()
 
     def counts(self) -> Counter[int]:
         """How often each task has run."""
         return Counter(map(int, self._file.read_text().split()))
 
-    def wait_for(self, is_reached: Callable[[Counter[int]], bool]) -> bool:
+    def wait_for(self, is_reached: Callable[[Counter[int]], bool], silent_s_max: float = SILENT_S_MAX) -> bool:
         """False if no more tasks run."""
         done, news_s = 0, time.monotonic()
         while not is_reached(counts := self.counts()):
             if len(counts) > done:
                 done, news_s = len(counts), time.monotonic()
-            elif time.monotonic() - news_s > SILENT_S_MAX:
+            elif time.monotonic() - news_s > silent_s_max:
                 return False
             for failed in (each for each in self._programs if each.popen.poll()):
                 raise BenchmarkError(f"{failed.log.stem} ended with status {failed.popen.returncode}:\n{failed.tail()}")
@@ -199,12 +221,77 @@ def run(
     return programs.counts(), happened, rate
 
 
+class Outcome(NamedTuple):
+    tasks: int
+    exits: int  # of workers
+    lost: int
+    failed: int  # They have run, but the library knows of no success.
+    repeats: int
+
+
+def run_with_defaults(trial: Trial, library: str, workers_per_node: int, on_redis: bool) -> Outcome:
+    directory = trial.directory / "servers"
+    nodes = _redis(trial, directory) * 3 if on_redis else _ringwise(trial, directory, 3)
+    programs, (words, ready) = Run(trial, 0, NEVER_S, 0), DEFAULT_WORKERS[library]
+    workers = [
+        programs.start(f"worker{at}", node, words.format(number=at, port=node.port), may_fail=True)
+        for at, node in enumerate(nodes * workers_per_node)
+    ]
+    for worker in workers:
+        worker.wait_for(ready)
+
+    def exited() -> list[Process]:
+        return [worker for worker in workers if worker.popen.poll() is not None]
+
+    tasks, hold = 0, trial.directory / "hold"
+    for seconds in PAUSES_S:
+        hold.touch()  # so that the workers are busy when the pause begins, however slow the sender is
+        first, tasks = tasks, tasks + TASKS_PER_WORKER * len(workers)
+        programs.call(nodes[-1], f"{library}_defaults send {first} {tasks}")
+        hold.unlink()
+        nodes[0].pause([seconds])
+        programs.wait_for(partial(_has_run, tasks), DEFAULT_SILENT_S_MAX)
+    succeeded = int(programs.call(nodes[-1], f"{library}_defaults count {tasks}").split()[-1])
+    time.sleep(REPEATS_S)
+    for worker in exited():
+        report.say(f"{worker.log.stem} has exited:\n{worker.tail()}")
+    runs = programs.counts()
+    return Outcome(tasks, len(exited()), tasks - len(runs), len(runs) - succeeded, runs.total() - len(runs))
+
+
+def compare_pauses(trial: Trial, only: list[str], workers_per_node: int) -> None:
+    rows = []
+    for library in only:
+        outcomes = {}
+        for system in "Ringwise", "Redis":
+            with trial.part(f"{library}, {system} paused") as part:
+                outcomes[system] = run_with_defaults(part, library, workers_per_node, system == "Redis")
+            rows.append([library, system, 3 * workers_per_node, *outcomes[system]])
+        trial.expect(outcomes["Ringwise"] == outcomes["Redis"], f"{library} has other outcomes of pauses: {outcomes}")
+    trial.table("Pauses, with default settings", ("library", "server", "workers", *Outcome._fields), rows, 2)
+
+
 def check(
-    trial: Trial, tasks: int, only: list[str], victims: list[str], kills: int, redis: bool, pause: bool, grouped: bool
+    trial: Trial,
+    tasks: int,
+    only: list[str],
+    victims: list[str],
+    kills: int,
+    redis: bool,
+    pause: bool,
+    grouped: bool,
+    workers: int,
 ) -> None:
     install()
+    kinds = ["own"] if redis else victims if kills else ["none"]
+    if "paused" in kinds:
+        if compared := [library for library in only if library in DEFAULT_WORKERS]:
+            compare_pauses(trial, compared, workers)
+        if not (kinds := [kind for kind in kinds if kind != "paused"]):
+            trial.expect(compared, f"--victims paused is only for {' and '.join(DEFAULT_WORKERS)}")
+            return
     rows = []
-    for library, kind in product(only, ["own"] if redis else victims if kills else ["none"]):
+    for library, kind in product(only, kinds):
         fault = "killed and paused" if pause else "killed"
         cluster = f"Redis, {fault}" if redis else f"{VICTIMS[kind]} {fault}"
         with trial.part(f"{library}, {cluster}") as part:
@@ -221,9 +308,10 @@ if __name__ == "__main__":
     parser = Parser(__doc__)
     parser.add_argument("--tasks", type=int, default=10_000)
     parser.add_some_of("--only", WORKERS)
-    parser.add_some_of("--victims", VICTIMS)
+    parser.add_some_of("--victims", [*VICTIMS, "paused"])
     parser.add_argument("--kills", type=int, default=1, help="of each victim; 0: only the healthy run")
     parser.add_argument("--pause", action="store_true", help="also pause each node that is killed")
     parser.add_argument("--redis", action="store_true", help="kill a redis-server in the place of the cluster")
     parser.add_argument("--grouped", action="store_true", help="use a grouped bucket")
+    parser.add_argument("--workers", type=int, default=2, help="of each node, with --victims paused")
     parser.run(check)

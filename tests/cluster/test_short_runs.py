@@ -80,6 +80,17 @@ def test_a_repair_of_one_key_sends_a_small_share_of_the_data():
     assert 0 < equal_bytes < repair_bytes < 100_000
 
 
+@pytest.mark.skipif(not shutil.which("redis-server"), reason="redis-server is not on this machine")
+def test_task_queues_work_through_pauses_as_on_redis():
+    command = "checks.compatibility.task_queues --only celery,rq --victims paused --workers 1"
+    rows = (
+        "| celery | Ringwise | 3 | # | 0 | 0 | 0 | 0 |",
+        "| celery | Redis | 3 | # | 0 | 0 | 0 | 0 |",
+        "| rq | Ringwise | 3 | # | 0 | 0 | 0 | 0 |",
+    )
+    assert figures_of(command, "\n".join(rows))
+
+
 def test_both_python_clients_are_measured(shared):
     assert all(figures_of(f"bench.client --port {shared.port} --callers 2 --calls 50 --pairs 1", "| put | # | # |"))
 
