@@ -364,5 +364,5 @@ def test_check_finds_damage_in_a_backup(source: Path, tmp_path: Path, damage: Da
     damage(snapshots_in(directory)[1])
     before = files_of(directory)
     intact, damaged, *_ = ringwise("check", directory, code=3).splitlines()
-    assert "4,500 records" in intact and "DAMAGED" in damaged and "n2" in damaged
+    assert "4,501 records" in intact and "DAMAGED" in damaged and "n2" in damaged  # One has the marks of the cache.
     assert files_of(directory) == before
