@@ -47,7 +47,12 @@ def test_the_slow_log_names_the_command_for_which_the_others_have_waited(line, l
 
 @pytest.mark.parametrize(
     ("line", "logged"),
-    [("BLPOP q 0.001", []), ("WAIT 0 0", []), ("RW.AT one pw", [[b"RW.AT", b"(redacted)"]]), ("RW.AT", [[b"RW.AT"]])],
+    [
+        ("BLPOP q 0.001", []),
+        ("WAIT 0 0", []),
+        ("RW.AT one pw", [[b"RW.AT", b"one", b"(redacted)"]]),
+        ("RW.AT", [[b"RW.AT"]]),
+    ],
 )
 def test_the_slow_log_has_no_command_that_is_meant_to_wait_and_no_unknown_word(line, logged):
     site = Site(slow_log=SlowLog(slower_than_us=0))

@@ -26,11 +26,11 @@ CheckName = Callable[[str], None]  # raises ValueError if a rule such as "+get" 
 _SYNTAX = "Syntax error"
 _HASH = re.compile(rb"[0-9a-f]{64}")
 _KEY_RULE = re.compile(rb"(?:%([RW]+))?~(.*)", re.IGNORECASE | re.DOTALL)
-_SECRET = re.compile(rb"(^|[ (])[><#!].*", re.DOTALL)
+_SECRET = re.compile(rb"(?:(^|[ (])[<#!]|>).*", re.DOTALL)
 _KEY_SIGNS = {READ: b"%R~", WRITE: b"%W~", BOTH: b"~"}
 _PAYLOAD_FLAGS = b"sanitize-payload", b"skip-sanitize-payload"  # without effect: RESTORE checks every payload
 _ALIASES = {b"allkeys": b"~*", b"allchannels": b"&*", b"allcommands": b"+@all", b"nocommands": b"-@all"}
-_WITH_SIGN = re.compile(rb"[-+~%&(><#!]|db=", re.IGNORECASE)
+_WITH_SIGN = re.compile(rb"[-+~%&(]|[><#!].|db=", re.IGNORECASE | re.DOTALL)
 _WORDS = {
     b"on", b"off", b"nopass", b"resetpass", b"reset", b"resetkeys", b"resetchannels", b"clearselectors", b"alldbs", b"resetdbs",
     *_ALIASES, *_PAYLOAD_FLAGS,
@@ -46,11 +46,11 @@ def redacted(rule: bytes) -> bytes:
     return _SECRET.sub(rb"\1(redacted)", rule)
 
 
-def logged(rule: bytes) -> bytes:
-    """Returns an argument of ACL SETUSER as it may appear in a log. Passwords are redacted. So is any word that is not a
-    rule, because it may be a password whose ">" was forgotten.
+def is_rule(word: bytes) -> bool:
+    """Returns whether an argument of ACL SETUSER looks like a rule. Any other may be a password whose ">" is missing, or
+    stands apart.
     """
-    return redacted(rule) if _WITH_SIGN.match(rule) or rule.lower().rstrip(b")") in _WORDS else b"(redacted)"
+    return not word or bool(_WITH_SIGN.match(word)) or word.lower().rstrip(b")") in _WORDS
 
 
 @dataclass

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from ringwise.server.commands.admin.audit import without_secrets
 from ringwise.server.connection.clients import Client
 from ringwise.server.connection.reply_queue import Batch
 from ringwise.server.execute.call import CommandTable
+from ringwise.server.monitoring.redaction import without_secrets
 from ringwise.server.transactions.multi import QUEUED
 
 
@@ -31,15 +31,13 @@ def log_slow_command(client: Client, table: CommandTable, batch: Batch, index: i
     command = table.find(arguments[0])
     if command is None or "blocking" in command.flags or command.name == "wait":
         return
-    inner = table.find(arguments[2]) if command.name == "rw.at" and arguments[2:] else command
-    may_have_password = inner is None or "no_auth" in inner.flags
-    shown = [arguments[0], b"(redacted)"] if may_have_password else without_secrets(arguments)
     clients = client.clients
     login = client.login
     try:
         keys = command.keys_of(arguments) if command.accepts(len(arguments)) else []
         is_private = clients.is_admin_password is not None and (login.was_admin or client.may_be_admin)
         who = client.transport.address, client.profile.name, login.rights.name
+        shown = without_secrets(table, arguments)
         clients.slow_log.add(client.node, shown, keys, batch.began_ms, *who, is_private=is_private)
     except Exception as mistake:  # At the end of a turn, it would stop the node.
         client.transport.crash(mistake)

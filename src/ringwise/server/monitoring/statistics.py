@@ -18,10 +18,16 @@ CODES_MAX = 128  # as in Redis
 
 _NAME = re.compile(r"[a-z][a-z._]{0,23}(\|[a-z][a-z_-]{0,23})?")
 _CODE = re.compile(rb"-([A-Z][A-Z0-9_]{0,31})[ \r]")
+_WITHOUT_GROUP = "delex", "delifeq", "sentinel"  # These are served, too.
 _WITH_SUBCOMMANDS = frozenset(
     ("acl", "client", "cluster", "command", "config", "debug", "function", "latency", "memory", "object", "pubsub", "script",
      "sentinel", "slowlog", "xgroup", "xinfo")
 )  # fmt: skip
+
+
+def is_command_name(word: str) -> bool:
+    """Returns whether a word in lower case names a command of Redis or Ringwise. Any other word may be a password."""
+    return word in GROUPS or word in _WITHOUT_GROUP or word.startswith("rw.")
 
 
 class Errors:
@@ -56,7 +62,7 @@ class Errors:
             name = "|".join(words[:2]) if words[0] in _WITH_SUBCOMMANDS else words[0]
             self.refusals[reason][self._bounded(name)] += 1
         else:
-            self.failed[self._bounded(words[0])] += 1
+            self.failed[self._bounded(words[0]) if is_command_name(words[0]) else OTHER] += 1
 
     def _bounded(self, name: str) -> str:
         """Returns the name under which a command is counted. An unknown name becomes OTHER if it is malformed, or if

@@ -46,7 +46,7 @@ def test_it_shows_no_password(site):
                  "ACL LOAD user%20a%20>secret", "AUHT secret", "CONFIG SET requirepass secret", "RW.RESTORE BEGIN secret",
                  "MIGRATE host 1 k 0 0 AUTH secret", "ACL DRYRUN web AUTH secret"):  # fmt: skip
         site.open()(f"{line}; RW.AT one {line}; RW.AT one RW.AT one {line}")
-    assert shown(watcher)[0] == '0 "auth" "(redacted)" "(redacted)"' and "secret" not in str(shown(watcher))
+    assert shown(watcher)[0] == '0 "auth" "(redacted)"' and "secret" not in str(shown(watcher))
 
 
 @pytest.mark.parametrize("rule", ["-@admin", "-@dangerous", "-monitor", "db=0"])

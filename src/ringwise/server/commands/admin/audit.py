@@ -13,14 +13,13 @@ from dataclasses import replace
 from msgspec import structs
 
 from ringwise.core.errors import Failure, Overloaded
-from ringwise.server.access.rules import logged, redacted
 from ringwise.server.connection.admin_only import needs_admin
 from ringwise.server.errors import printable
 from ringwise.server.execute.call import Call, Command
-from ringwise.wire.resp import Request
+from ringwise.server.monitoring.redaction import HIDDEN, without_secrets
 
 WORDS_MAX = 32
-_NAMES_IN_FILE = re.compile(rb"^[ \t]*user[ \t]+(\S+)", re.IGNORECASE | re.MULTILINE)
+_QUOTED = re.compile(rb"(?<=\B').*(?=')", re.DOTALL)  # from the first opening quote to the last closing one
 # By command: the subcommands that are logged. None: all that need the admin password, if the node has one.
 _LOGGED: dict[str, set[bytes] | None] = {
     "acl": {b"SETUSER", b"DELUSER", b"LOAD"},
@@ -37,31 +36,9 @@ _LOGGED: dict[str, set[bytes] | None] = {
 }
 
 
-def without_secrets(line: Request) -> Request:
-    """Returns a command line as logs may show it, with the passwords and other sensitive arguments of ACL and RW.RESTORE
-    redacted.
-    """
-    match [word.upper() for word in line[:2]]:
-        case [b"ACL", b"SETUSER"]:
-            return [*line[:2], *map(redacted, line[2:3]), *map(logged, line[3:])]
-        case [b"ACL", b"LOAD"]:
-            names = _NAMES_IN_FILE.findall(b"".join(line[2:3]))[: WORDS_MAX - 4]
-            return [
-                *line[:2],
-                b"(redacted)",
-                *(each for each in line[3:4] if each.upper() == b"PRUNE"),
-                *map(redacted, names),
-            ]
-        case [b"ACL", b"DRYRUN"] | [b"RW.RESTORE", b"BEGIN" | b"END"]:
-            return [*line[:3], b"(redacted)"]
-        case [b"RW.RESTORE", b"ROWS"]:
-            return [*line[:2], b"(redacted)"]
-    return line
-
-
 class _AuditedCall(Call):
     def log(self, event: str, **more: str) -> None:
-        words = [printable(word) for word in without_secrets(self.arguments)[:WORDS_MAX]]
+        words = [printable(word) for word in without_secrets(self.table, self.arguments)[:WORDS_MAX]]
         user = printable(self.client.login.rights.name)
         command = " ".join(words)
         bucket = {"bucket": self.node.bucket.label} if self.command.name == "flushdb" else {}
@@ -71,8 +48,9 @@ class _AuditedCall(Call):
 
     def replied(self, index: int, reply: bytes) -> None:
         if reply[:1] == b"-":
-            # The error of ACL may quote a password.
-            text = reply[1:-2].partition(b" modifier '")[0] if self.command.name == "acl" else reply[1:-2]
+            text = reply[1:-2]
+            if without_secrets(self.table, self.arguments) != self.arguments:  # The error may quote a hidden word.
+                text = _QUOTED.sub(HIDDEN, text)
             with suppress(Overloaded):  # The log counts the dropped line, and the client needs the first error.
                 self.log("audit_failed", error=printable(text, 256))
         super().replied(index, reply)

@@ -9,6 +9,7 @@ from ringwise.server.access.screening import selected_after
 from ringwise.server.connection.clients import Client
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call, CommandTable
+from ringwise.server.monitoring.redaction import without_secrets
 from ringwise.wire.replies import OK
 from ringwise.wire.resp import Request
 
@@ -35,8 +36,9 @@ def show_to_monitors(sender: Client, table: CommandTable, requests: list[Request
     lines = []
     for request in requests:
         node = selected_after(node, request)
-        if words := _without_passwords(table, request):
+        if _is_shown(table, request):
             database = node.bucket.label if node.bucket.rules.is_numbered else node.bucket.number
+            words = without_secrets(table, request)
             lines.append(
                 f"+{sender.now.wall_ms / 1000:.6f} [{database} {sender.transport.address}] {_quoted(words)}\r\n"
             )
@@ -49,20 +51,12 @@ def show_to_monitors(sender: Client, table: CommandTable, requests: list[Request
             client.replies.push(message)
 
 
-def _without_passwords(table: CommandTable, request: Request) -> Request:
-    """Returns a request as MONITOR shows it, with the arguments of a login redacted. Returns an empty list for admin
-    commands, which Redis hides too, and for unknown commands, which may be misspelt logins.
-    """
+def _is_shown(table: CommandTable, request: Request) -> bool:
+    """Returns False for unknown commands and admin commands, which Redis's MONITOR leaves out, too."""
     command, inner = table.innermost(request)
-    if command is None:
-        return []
-    has_unknown_inner_command = command.name == "rw.at" or (command.is_family and inner[1:])
-    if has_unknown_inner_command or "admin" in command.flags:
-        return []
-    if "no_auth" in command.flags:
-        hidden = len(inner) - 1
-        return request[: len(request) - hidden] + [b"(redacted)"] * hidden
-    return request
+    if command is None or command.name == "rw.at" or (command.is_family and inner[1:]):
+        return False
+    return "admin" not in command.flags
 
 
 def _quoted(words: Request) -> str:

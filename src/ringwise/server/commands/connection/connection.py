@@ -10,7 +10,7 @@ from ringwise import __version__
 from ringwise.core.fibers import wait
 from ringwise.server.access.denial_log import AUTH
 from ringwise.server.access.login import NO_USERS, log_in
-from ringwise.server.access.rights import DEFAULT_USER, OF_ADMIN
+from ringwise.server.access.rights import ADMIN_USER, DEFAULT_USER, OF_ADMIN, rights_of
 from ringwise.server.access.screening import TOP_LEVEL
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
 from ringwise.server.execute.arguments import integer_of
@@ -18,6 +18,7 @@ from ringwise.server.execute.call import Call, level_in, parts_of_at
 from ringwise.server.execute.parser import Options
 from ringwise.server.execute.planned import planned
 from ringwise.server.execute.view import DONE
+from ringwise.server.monitoring.redaction import HIDDEN
 from ringwise.wire.replies import OK, Simple, Value, Verbatim
 
 REDIS_VERSION = "7.4.0"  # clients that expect this version work. The cache of redis-py refuses an earlier one
@@ -75,7 +76,10 @@ def _log_in(call: Call, user: bytes, password: bytes) -> None:
     outcome = wait(partial(log_in, call.node, clients, user, password, client.transport.address))
     client.login.set_checking(False)
     if isinstance(outcome, str) and outcome.startswith("WRONGPASS "):
-        clients.denials.add(AUTH, TOP_LEVEL, call.arguments[0].upper(), user, client.describe(), client.now.wall_ms)
+        # A name that no user has may be a password in the wrong place.
+        is_known = user in (DEFAULT_USER, ADMIN_USER) or rights_of(call.node.topology.document, user) is not None
+        name = user if is_known else HIDDEN
+        clients.denials.add(AUTH, TOP_LEVEL, call.arguments[0].upper(), name, client.describe(), client.now.wall_ms)
     if isinstance(outcome, str):
         raise CommandError(outcome)
     has_room = clients.is_admin_password is None or outcome is OF_ADMIN or client.login.authenticated
