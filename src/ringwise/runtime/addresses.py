@@ -110,6 +110,11 @@ async def own_host(settings: Settings, resolver: Resolver) -> str | None:
     return [*_outer(named), *([name] if named else []), "::1" if family == socket.AF_INET6 else "127.0.0.1"][0]
 
 
+def peer_address(settings: Settings, host: str) -> tuple[str, int]:
+    """Returns the address that this node tells its peers. `host` is the result of `own_host`."""
+    return host, (settings.advertise and settings.advertise[1]) or settings.peer_port
+
+
 def member_of(settings: Settings, node: NodeId, host: str) -> Member:
     """Returns the description of this node for the topology document, with the addresses that it advertises.
 
@@ -125,8 +130,7 @@ def member_of(settings: Settings, node: NodeId, host: str) -> Member:
     return Member(
         settings.name,
         node,
-        host,
-        (settings.advertise and settings.advertise[1]) or settings.peer_port,
+        *peer_address(settings, host),
         settings.port + shift,
         http_port,
         settings.weight,

@@ -4,7 +4,8 @@
 * With `--join` it waits for as long as it takes, and says why. `core/cluster/joining.py` decides whom it asks, and whether it is
   the founder. Only a refusal that no other try could mend ends it.
 * A member goes on in its cluster. It needs the seeds only to find members that have moved.
-* A member at a new address waits while its cluster runs at the recorded addresses, and its seeds do not lead there (T9).
+* A member at a new address needs `--join` (copied_directory.py). It waits while its cluster runs at the recorded addresses,
+  and its seeds do not lead there (T9).
 * A member is ready when it has tried all others. One of them may find that its directory is a copy, which ends it (T9).
 """
 

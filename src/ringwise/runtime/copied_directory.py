@@ -1,12 +1,18 @@
-"""What a node says when it ends because its data directory is a copy (T9, docs/operate/recovery.md)."""
+"""Refuses the start of a node whose data directory is a copy, or may be one (T9, docs/operate/recovery.md)."""
 
 from __future__ import annotations
 
-from ringwise.core.cluster.document import Document
+from collections.abc import Mapping
+from pathlib import Path
+
+from ringwise.core.cluster.document import Document, TopologyDamaged, TopologyTooNew
 from ringwise.core.cluster.lineage import Duplicate, Outdated
 from ringwise.core.cluster.losses import has_only_copy
+from ringwise.core.cluster.paxos import PaxosStateDamaged, saved_document
 from ringwise.runtime.settings import Settings, StartError
 from ringwise.runtime.sockets import address_text
+from ringwise.storage.disk import OsDisk
+from ringwise.storage.identity import TOPOLOGY_FILE, summary_of
 
 
 class CopiedDirectory(StartError):
@@ -15,6 +21,38 @@ class CopiedDirectory(StartError):
     """
 
     code = 78  # EX_CONFIG
+
+
+def check_move(whole: Path, addresses: Mapping[Path, tuple[str, int]]) -> None:
+    """Checks a start without seeds, and changes no file. Raises StartError if a member would start at a new address, unless
+    `whole` has all members of its cluster. The other members could not tell a copy from the original.
+
+    `addresses` has the directory of each node in `whole`, with the peer address that the node would get.
+    """
+    summaries = {directory: summary_of(directory) for directory in addresses}
+    names = {summary.name for summary in summaries.values()}
+    for directory, summary in summaries.items():
+        document = _document_in(directory) if summary.is_member else None
+        recorded = {member.name: member.address for member in document.members} if document is not None else {}
+        others = [address for name, address in recorded.items() if name not in names]
+        address = addresses[directory]
+        if others and recorded.get(summary.name, address) != address:
+            OsDisk(
+                directory, read_only=True
+            ).close()  # It raises the better error if the member runs on this very directory.
+            raise StartError(
+                f"{whole} has the data of {summary.name} at {address_text(recorded[summary.name])}, which would now start at "
+                f"{address_text(address)}. If it has moved, name a node of its cluster, as in --join {address_text(others[0])}; "
+                "the old directory must then never start again. If this is a copy, use 'ringwise backup' and "
+                "'ringwise restore' instead (docs/operate/recovery.md)"
+            )
+
+
+def _document_in(directory: Path) -> Document | None:
+    try:
+        return saved_document((directory / TOPOLOGY_FILE).read_bytes())
+    except (OSError, PaxosStateDamaged, TopologyDamaged, TopologyTooNew):  # The node does not start, and says why.
+        return None
 
 
 def refusal_of(

@@ -47,9 +47,9 @@ from ringwise.core.peers.messages import NodeId
 from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
 from ringwise.runtime import heartbeat, log, systemd
-from ringwise.runtime.addresses import check_addresses, member_of, wait_for_own_host
+from ringwise.runtime.addresses import check_addresses, member_of, peer_address, wait_for_own_host
 from ringwise.runtime.admission import Admission
-from ringwise.runtime.copied_directory import refusal_of
+from ringwise.runtime.copied_directory import check_move, refusal_of
 from ringwise.runtime.credentials import Credentials
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.disk_faults import DiskWatch, check_engine_files, start_error
@@ -68,6 +68,7 @@ from ringwise.runtime.metrics import NodeMetrics
 from ringwise.runtime.overview import Gather, Overview
 from ringwise.runtime.peers import Peers
 from ringwise.runtime.priority import lower_compaction_priority
+from ringwise.runtime.privacy import make_private
 from ringwise.runtime.queued_output import queue_of_stderr, queued
 from ringwise.runtime.server import ClientServer
 from ringwise.runtime.set_aside_watch import watch_set_aside
@@ -149,6 +150,8 @@ async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | No
     host = await wait_for_own_host(settings, stop)
     if host is None:
         return 0
+    if not (settings.seeds or settings.shares_ports):  # A supervisor checks that for all its processes.
+        check_move(settings.data_dir, {settings.data_dir: peer_address(settings, host)})
     disk = OsDisk(settings.data_dir)
     finish_setting_aside(disk)
     # An outdated directory may be a clone. Under its old name, it gets in only in the place of that member (T10).
@@ -157,6 +160,7 @@ async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | No
     settings = replace(settings, name=identity.name or settings.name)
     name = settings.name or identity.node.hex()
     log.set_up(name)
+    make_private(settings.data_dir)  # Only now is it known to be no other program's directory.
     process = Process(loop, settings, host, file_limits, disk, identity, stop, gather)
     loop.add_signal_handler(signal.SIGHUP, process.reload)
     heartbeat.beat_for_systemd()  # The replay of the log, which holds the event loop, is over.

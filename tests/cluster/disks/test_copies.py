@@ -164,12 +164,42 @@ def test_a_staging_copy_stays_out_of_a_cluster_that_starts_after_it(machine):
     expect_no_alarm(production)
 
 
-def test_a_copy_without_seeds_warns_and_the_original_says_where_it_ran(machine):
+def state_of(directory):
+    return {each: (each.stat().st_mode, each.stat().st_mtime_ns) for each in (directory, *directory.rglob("*"))}
+
+
+@pytest.mark.parametrize("processes", [1, 2])
+def test_a_copy_without_seeds_does_not_start_and_stays_as_it_is(machine, processes):
+    nodes = n1, _, n3 = cluster_of(machine, processes=processes)
+    n1.ask("RW.AT", "all", "SET", "key", "value")
+    (look,) = copies_of(machine, [n3])
+    look.data.chmod(0o755)
+    before = state_of(look.data)
+    told = look.refusal()
+    assert f"n3 at {n3.seed}" in told and f"--join {n1.seed}" in told and "'ringwise backup'" in told
+    assert state_of(look.data) == before
+    n3.options = ["--membership", "local"]  # At its own address, a member needs no seeds.
+    n3.start()
+    expect_no_alarm(nodes)
+
+
+@pytest.mark.parametrize("processes", [1, 2])
+def test_a_directory_with_its_whole_cluster_moves_without_seeds(machine, processes):
+    node = machine("old")
+    node.processes = processes
+    node.start()
+    node.ask("SET", "key", "value")
+    (moved,) = copies_of(machine, [node])
+    moved.start()
+    until_linked([moved])
+    assert moved.ask("GET", "key") == "value"
+
+
+def test_a_copy_with_seeds_warns_and_the_original_says_where_it_ran(machine):
     n1, n2, n3 = cluster_of(machine)
     (look,) = copies_of(machine, [n3])
-    look.start()
-    before_links = look.log.read_text().partition("link_up")[0]
-    assert f"takes the place of n3, which ran at {n3.seed}" in before_links
+    look.start(*joining(n1))
+    assert f"takes the place of n3, which ran at {n3.seed}" in look.log.read_text()
     look.wait_for("address_decided")
     until_outdated(n3.data, n1, n2)
     n3.launch()
@@ -364,12 +394,11 @@ def test_no_alarm_after_kills_in_each_sync_mode_and_a_crash_loop_in_the_absence_
     expect_no_alarm(nodes)
 
 
-@pytest.mark.parametrize("has_seeds", [True, False])
-def test_a_machine_with_processes_moves(machine, has_seeds):
+def test_a_machine_with_processes_moves(machine):
     n1, n2, n3 = cluster_of(machine, processes=2)
     n1.ask("RW.AT", "all", "SET", "key", "value")
     (moved,) = copies_of(machine, [n3])
-    moved.start(*(joining(n1) if has_seeds else ()))
+    moved.start(*joining(n1))
     expect_no_alarm([n1, n2, moved])
 
 

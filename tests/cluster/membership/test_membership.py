@@ -134,14 +134,18 @@ def served(cluster: Cluster, node: int, peer_port: int, *options: str) -> Iterat
 
 
 def test_members_that_have_all_moved_find_together_by_join(tmp_path: Path) -> None:
-    """Where they were nobody is. Two are told where the third will be, which is told of nobody and starts last."""
+    """Where they were nobody is. Two are told where the third will be, which is told only of itself and starts last."""
     with Cluster(tmp_path) as cluster:
         with cluster.client(1) as client:
             client.set("k", "v")
         cluster.stop()
         ports = free_base(3)
         join = "--join", f"127.0.0.1:{ports}"
-        with served(cluster, 2, ports + 1, *join), served(cluster, 3, ports + 2, *join), served(cluster, 1, ports):
+        with (
+            served(cluster, 2, ports + 1, *join),
+            served(cluster, 3, ports + 2, *join),
+            served(cluster, 1, ports, *join),
+        ):
             for node in (1, 2, 3):
                 until(partial(found_all, cluster, node), f"n{node} to find the others")
                 with cluster.client(node) as client:

@@ -9,6 +9,7 @@
   Nor is one whose directory is a copy (T9).
 * A process that hangs (watchdog.py) is killed, because it would still get its share of the new connections.
 * If a process cannot start and no other one runs, the supervisor ends with the same exit code, as a single node would.
+* At a new address, the machine starts only with `--join`, unless it has all members of its cluster (T9).
 * SIGHUP is passed on to all processes.
 * At the next start, the directory of a former member is renamed, and a new member gets its number. With `--no-rejoin`, a
   machine whose members have all left stays out, because a container is started again until the autoscaler has stopped it.
@@ -22,7 +23,7 @@ import signal
 import socket
 import time
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -31,10 +32,13 @@ from ringwise.admin.supervision.watchdog import until_hung
 from ringwise.core.cluster.document import GIVEN_UP, LEFT, TopologyDamaged, TopologyTooNew
 from ringwise.core.cluster.paxos import PaxosStateDamaged, saved_document
 from ringwise.runtime import heartbeat, log, systemd
+from ringwise.runtime.addresses import own_host, peer_address
 from ringwise.runtime.control_groups import core_limits
-from ringwise.runtime.copied_directory import CopiedDirectory
-from ringwise.runtime.settings import StartError, hosts_in, machine_memory_mb
+from ringwise.runtime.copied_directory import CopiedDirectory, check_move
+from ringwise.runtime.resolver import Resolver
+from ringwise.runtime.settings import Settings, StartError, hosts_in, machine_memory_mb
 from ringwise.runtime.sockets import address_text, check_ports
+from ringwise.storage.errors import StorageError
 from ringwise.storage.identity import TOPOLOGY_FILE, summary_of
 from ringwise.storage.set_aside import last_set_aside
 
@@ -128,7 +132,9 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
             systemd.notify("all members of this machine have left", ready=True)
             return 0
         self._check_seeds()
+        await self._check_move()
         self._add_processes()
+        self._make_private()
         self._handle_signals()
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._reload)
         heartbeat.beat_for_systemd()
@@ -161,6 +167,27 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
         for each, summary in summaries.items():
             if last_set_aside(each) or (summary.is_former and _how_ended(each, summary.name) == GIVEN_UP):
                 raise StartError(f"healing has taken {self._directory} out of its cluster: start it with --join")
+
+    async def _check_move(self) -> None:
+        """Refuses a start without --join, by raising StartError, if the members of this machine would get new addresses (T9).
+
+        The processes cannot check that, because each but the first gets a seed from the supervisor.
+        """
+        values = self._values
+        if values["join"]:
+            return
+        first = Settings(
+            self._directory, host=values["host"], peer_port=values["peer_port"], advertise=values["advertise"]
+        )
+        with closing(Resolver(asyncio.get_running_loop())) as resolver:
+            host = await own_host(first, resolver)
+        assert host is not None, "a node without seeds needs no route"
+        port = peer_address(first, host)[1]
+        addresses = {self._directory / f"p{each + 1}": (host, port + each) for each in range(PROCESSES_MAX)}
+        try:
+            check_move(self._directory, addresses)
+        except StorageError as error:
+            raise StartError(str(error)) from error
 
     def _add_processes(self) -> None:
         """Chooses the directory and ports of each process, without starting it. Directories of members are used first, then

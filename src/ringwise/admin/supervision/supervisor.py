@@ -14,6 +14,7 @@ import contextlib
 import fcntl
 import json
 import os
+import re
 import signal
 import socket
 import sys
@@ -25,6 +26,7 @@ from typing import IO, Generic, TypeVar
 from ringwise.admin.node_client import CallError, Credentials, NodeClient
 from ringwise.admin.supervision.dev_layout import DIRECTORY, HOST, WAN_PORT_OFFSET, Layout, NodeLayout
 from ringwise.admin.supervision.dev_wan import Wan
+from ringwise.runtime.privacy import make_private
 from ringwise.runtime.settings import CLIENT_PORT, VARIABLE_PREFIX, StartError
 
 # For each three nodes that start together. A node with a gigabyte of log to replay takes most of this.
@@ -36,6 +38,8 @@ LEAVE_POLL_S = 0.5
 # A second Ctrl-C kills the nodes, unless it follows at once: a process group and its leader may both pass on the first.
 INSIST_AFTER_S = 1.0
 CUT = {"both": "", "in": " (nothing sent to it arrives)", "out": " (nothing it sends arrives)"}
+# The directories and logs of present and former members, and the files of the supervisors and the autoscaler.
+_OWN_ENTRY = re.compile(r"[np]\d+(\.log)?|.+-left-\d+|(dev|serve|drain)\..+|lost\+found")
 
 
 class ChildProcess:
@@ -113,6 +117,7 @@ class NodeProcess(ChildProcess):
 
     async def start(self, log: IO[bytes] | None = None, stdin: int = asyncio.subprocess.PIPE) -> None:
         with self.layout.log.open("ab") as log:
+            make_private(self.layout.log)
             self._log_start = log.tell()
             await super().start(log, stdin)
 
@@ -172,6 +177,11 @@ class Supervisor(Generic[Child]):
             raise StartError(f"another 'ringwise {command}' is running on {self._directory}") from error
         except OSError as error:
             raise StartError(f"cannot write to {self._directory}: {error.strerror}") from error
+
+    def _make_private(self) -> None:
+        """Closes the directory to other users, unless it also has files of other programs. Each node closes its own anyway."""
+        if all(_OWN_ENTRY.fullmatch(entry.name) for entry in self._directory.iterdir()):
+            make_private(self._directory)
 
     def _handle_signals(self) -> None:
         loop = asyncio.get_running_loop()
@@ -250,6 +260,7 @@ class DevSupervisor(Supervisor[NodeProcess]):
 
     def _claim_directory(self, command: str) -> None:
         super()._claim_directory(command)
+        self._make_private()
         try:
             self._layout.save()
         except OSError as error:
