@@ -226,7 +226,7 @@ def test_a_lost_or_damaged_object_is_named_and_then_uploaded_anew(tmp_path, cont
     (key,) = backups.store.objects("files")
     backups.store.write(key, content) if content else backups.store.remove([key])
     with pytest.raises(BackupUnusable, match=cause):
-        backups.fetch(backups.chosen(partial=False), tmp_path, lambda _: None)
+        backups.fetch(backups.chosen(), tmp_path, lambda _: None)
     backups.store.remove([key])
     assert back_up(backups, 2, [b"a"]) == 1
 

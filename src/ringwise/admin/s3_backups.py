@@ -72,9 +72,8 @@ class S3Backups:
         with ThreadPoolExecutor(REQUESTS_AT_ONCE) as pool:
             return [each for each in pool.map(self._described, self.listed()) if each is not None]
 
-    def chosen(self, *, partial: bool) -> SavedBackup:
-        """Returns the backup that the URL names, or else the newest complete one. With `partial`, it takes the newest
-        finished one.
+    def chosen(self) -> SavedBackup:
+        """Returns the backup that the URL names, or else the newest finished one, even if that lacks some members.
 
         A backup from the future counts as older than all others.
         """
@@ -82,14 +81,8 @@ class S3Backups:
         if not finished:
             raise StoreError(f"{self.store.url} has no backup {self.only}".strip())
         finished.sort(key=lambda each: recency(each.name))
-        chosen = ([each for each in finished if partial or each.state == State.COMPLETE] or finished)[-1]
-        self._warn_of_dates(each for each in finished if each != chosen)  # The caller looks at the date of that one.
-        if chosen != finished[-1]:
-            self._warn(
-                f"taking {chosen.key}, the newest complete backup. The later {finished[-1].key} lacks some members: "
-                "'ringwise backups' says whether it has all writes, and 'ringwise restore --partial' takes it"
-            )
-        return chosen
+        self._warn_of_dates(finished[:-1])  # The caller looks at the date of the chosen one.
+        return finished[-1]
 
     def fetch(
         self, saved: SavedBackup, directory: Path, show: Callable[[float], None], only_manifests: bool = False

@@ -17,6 +17,7 @@ from ringwise.cli.jobs import share_progress
 from ringwise.cli.options import PathOrUrl
 from ringwise.cli.output import warn
 from ringwise.storage.backups.backup_archive import is_uncompressed, unpack, unpack_small_files
+from ringwise.storage.backups.catalog import State
 from ringwise.storage.backups.fetched_files import RemoteFile
 from ringwise.storage.backups.snapshot_files import pieces_between
 
@@ -28,12 +29,9 @@ def is_archive(source: Path | str) -> bool:
 
 
 @contextmanager
-def unpacked(source: Path | str, *, partial: bool = False) -> Iterator[Path]:
-    """Yields the directory itself, or a temporary one with the files of the archive. Raises BackupUnusable and ClickException.
-
-    With `partial`, the newest backup at a URL is taken even if it lacks some members.
-    """
-    with opened(source, partial=partial, whole=True) as (directory, _):
+def unpacked(source: Path | str) -> Iterator[Path]:
+    """Yields the directory itself, or a temporary one with the files of the archive. Raises BackupUnusable and ClickException."""
+    with opened(source, partial=True, whole=True) as (directory, _):
         yield directory
 
 
@@ -42,6 +40,7 @@ def opened(source: Path | str, *, partial: bool, whole: bool) -> Iterator[tuple[
     """Yields the directory of `unpacked`, and the files that it lacks, by their paths.
 
     Unless it is to be `whole`, it lacks the files with rows, if the source can give them later. A stream cannot.
+    Without `partial`, a backup in S3 that lacks some members lacks these files, too, because the caller will refuse it.
     """
     if isinstance(source, Path) and not is_archive(source):
         yield source, {}
@@ -64,6 +63,7 @@ def _unpack(source: Path | str, directory: Path, partial: bool, whole: bool) -> 
             unpack(stream, directory)
         return {}
     backups = S3Backups(source, warn)
-    saved = backups.chosen(partial=partial)
+    saved = backups.chosen()
+    whole = whole and (partial or saved.state == State.COMPLETE)
     with share_progress(f"fetching {saved.key}") as show:
         return backups.fetch(saved, directory, show, only_manifests=not whole)

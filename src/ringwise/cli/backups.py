@@ -7,6 +7,7 @@ from pathlib import Path
 
 import click
 
+from ringwise.admin.object_store import StoreError
 from ringwise.admin.s3_backups import S3Backups
 from ringwise.admin.transfer.fingerprint import wall_ms
 from ringwise.cli.options import PathOrUrl, as_json
@@ -15,7 +16,7 @@ from ringwise.cli.times import full_text, local_time, time_text
 from ringwise.core.backup_age import is_in_future
 from ringwise.storage.backups.backup import BACKUP_NAME
 from ringwise.storage.backups.catalog import SavedBackup, State, catalog_of
-from ringwise.storage.backups.dates import future_warnings, is_future_name, name_at
+from ringwise.storage.backups.dates import future_warnings, is_future_name, name_at, recency
 
 STATE_TEXTS = {
     State.COMPLETE: "complete",
@@ -82,12 +83,28 @@ def last_before(source: Path | str, moment: datetime, partial: bool) -> Path | s
     chosen = earlier[-1]
     text = f"{chosen.place}, which ended at {_ended_text(chosen, moment)}"
     if chosen.state != State.COMPLETE and not partial:
-        complete = [f", or name the complete {each.place}" for each in earlier if each.state == State.COMPLETE]
         raise click.ClickException(
-            f"the last backup before that time is {text} ({STATE_TEXTS[chosen.state]}): say --partial{''.join(complete[-1:])}"
+            f"the last backup before that time is {text} ({STATE_TEXTS[chosen.state]}): {_choices(earlier)}"
         )
     click.echo(f"taking {text}", err=True)
     return chosen.place if isinstance(source, str) else Path(chosen.place)
+
+
+def choices_at(source: Path | str) -> str:
+    """Returns what the operator can do if the backup that `source` leads to lacks some members."""
+    try:
+        catalog = catalog_at(source)
+    except (
+        click.ClickException,
+        StoreError,
+    ):  # It is one backup or an archive. The refusal matters more than the list.
+        catalog = []
+    return _choices(sorted(catalog, key=lambda each: recency(each.name)))
+
+
+def _choices(backups: list[SavedBackup]) -> str:
+    complete = [each.place for each in backups if each.state == State.COMPLETE]
+    return f"say --partial, or name the complete {complete[-1]}" if complete else "say --partial"
 
 
 def has_ended(backup: SavedBackup, before: datetime | None) -> bool:

@@ -25,7 +25,7 @@ from ringwise.admin.node_client import CallError, NodeClient
 from ringwise.admin.object_store import StoreError
 from ringwise.cli.archives import SOURCE, is_archive, opened
 from ringwise.cli.backup import risk_text
-from ringwise.cli.backups import last_before
+from ringwise.cli.backups import choices_at, last_before
 from ringwise.cli.bucket_search import warn_if_empty
 from ringwise.cli.jobs import (
     TIMEOUT_S,
@@ -148,7 +148,7 @@ def restore(
             directory, remote = stack.enter_context(opened(chosen, partial=partial, whole=bucket is not None))
         except StorageError as error:
             raise click.ClickException(f"{error}. Nothing was restored") from error
-        donor = _donor_of(directory, remote, partial)
+        donor = _donor_of(source, directory, remote, partial)
         backup = donor.backup
         if bucket is not None:
             warn_if_empty(backup, bucket, source, before)
@@ -242,10 +242,10 @@ def _has_ended(node: NodeClient) -> bool:
         return False
 
 
-def _donor_of(directory: Path, remote: Mapping[Path, RemoteFile], partial: bool) -> BackupDonor:
-    """Chooses the backup in a directory, and checks that its snapshots are whole. Raises ClickException."""
+def _donor_of(source: Path | str, directory: Path, remote: Mapping[Path, RemoteFile], partial: bool) -> BackupDonor:
+    """Chooses the backup in the `directory` of `source`, and checks that its snapshots are whole. Raises ClickException."""
     try:
-        snapshots = snapshots_in(directory, partial=partial)
+        snapshots = snapshots_in(directory)
         backup = Backup([Snapshot(path) for path in snapshots])
         for warning in date_warnings(directory):
             warn(warning)
@@ -255,7 +255,7 @@ def _donor_of(directory: Path, remote: Mapping[Path, RemoteFile], partial: bool)
             risk = risk_text(backup.document, backup.snapshots)
             text = f"backup {backup.name} lacks the snapshot of {', '.join(backup.missing)}. {risk}"
             if not partial:
-                raise click.ClickException(f"{text}. Copy what is missing, name an earlier backup, or say --partial")
+                raise click.ClickException(f"{text}. Unless you can copy what is missing, {choices_at(source)}")
             click.echo(text, err=True)
         donor = BackupDonor(backup, remote, int(ROOM_SHARE * shutil.disk_usage(directory).free))
         for member, snapshot in backup.snapshots.items():

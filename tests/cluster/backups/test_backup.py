@@ -191,22 +191,21 @@ def test_an_interrupted_backup_is_passed_over_and_removed(tmp_path, monkeypatch)
 
 
 @pytest.mark.parametrize(
-    ("newest", "partial", "is_chosen"),
+    ("newest", "is_chosen"),
     [
-        ([], False, False),
-        (["n1-{}.unfinished"], True, False),
-        (["n1-{}", "n2-{}.unfinished"], False, False),
-        (["n1-{}", "n2-{}.unfinished"], True, True),
-        (["n1-{}", "n1-{}.unfinished"], False, True),
-        (["n1-{}"], False, True),
+        ([], False),
+        (["n1-{}.unfinished"], False),
+        (["n1-{}", "n2-{}.unfinished"], True),
+        (["n1-{}", "n1-{}.unfinished"], True),
+        (["n1-{}"], True),
     ],
 )
-def test_which_of_two_backups_is_restored(tmp_path, newest, partial, is_chosen):
+def test_which_of_two_backups_is_restored(tmp_path, newest, is_chosen):
     (tmp_path / NAME / f"n1-{bytes(6).hex()}").mkdir(parents=True)
     (newer := tmp_path / "20260102-000000.000").mkdir()
     for name in newest:
         (newer / name.format(bytes(6).hex())).mkdir()
-    assert snapshots_in(tmp_path, partial=partial)[0].parent == (newer if is_chosen else tmp_path / NAME)
+    assert snapshots_in(tmp_path)[0].parent == (newer if is_chosen else tmp_path / NAME)
 
 
 def test_the_hold_lasts_until_the_snapshot_has_ended(tmp_path: Path) -> None:

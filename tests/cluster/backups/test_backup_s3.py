@@ -2,6 +2,7 @@
 
 import json
 from contextlib import contextmanager
+from importlib import import_module
 
 import pytest
 import redis
@@ -152,3 +153,40 @@ def test_keep_prunes_a_directory(source, tmp_path):
     for _ in range(3):
         ringwise("backup", tmp_path, "--download", "--keep", 2, "--port", source.port)
     assert len(list(tmp_path.iterdir())) == 2 and "has the snapshots of all members" in ringwise("check", tmp_path)
+
+
+@pytest.mark.long
+def test_no_older_backup_stands_in_for_a_newest_one_that_lacks_a_member(tmp_path, monkeypatch):
+    module, directory = import_module("ringwise.cli.backup"), tmp_path / "backups"
+    places = {directory: [], "s3://vault/archives": [], "s3://vault/files": ["--incremental"]}
+    finish_on_nodes = module._finish_on_nodes
+
+    def n3_dies_first(*arguments):
+        """Its unfinished snapshot stays in the directory."""
+        cluster.kill(3)
+        return finish_on_nodes(*arguments)
+
+    def back_up():
+        results = (ringwise("backup", place, "--partial", *more, "--json", *at) for place, more in places.items())
+        return [json.loads(result)["backup"] for result in results]
+
+    (tmp_path / "new").mkdir()
+    with running(tmp_path, 3) as cluster, running(tmp_path / "new", 1) as new, connect(cluster.port) as client:
+        at = "--port", cluster.port
+        client.set("friday", 1)
+        complete = back_up()
+        client.set("saturday", 1)
+        monkeypatch.setattr(module, "_finish_on_nodes", n3_dies_first)
+        back_up()
+        for number, (place, older) in enumerate(zip(places, complete, strict=True), 1):
+            bucket = "--bucket", 0, "--as", number, *at
+            for options in (("--port", new.port), bucket):
+                told = ringwise("restore", place, *options, code=1)
+                assert "lacks the snapshot of n3" in told and "say --partial" in told and older in told
+            assert "n3" in ringwise("check", place, code=3)
+            assert json.loads(ringwise("backups", place, "--json"))["backups"][-1]["state"] == "partial-all-writes"
+            assert "2 keys" in ringwise("restore", place, *bucket, "--partial")
+            assert "1 key" in ringwise("restore", older, "--bucket", 0, "--as", number + 3, *at)
+        ringwise("restore", place, "--partial", "--port", new.port)
+        with connect(new.port) as restored:
+            assert restored.dbsize() == 2

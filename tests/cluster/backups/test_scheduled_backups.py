@@ -130,7 +130,7 @@ def test_the_schedule_goes_on_while_a_machine_is_dead(cluster, tmp_path, monkeyp
             restore = "restore", place, "--bucket", 0, "--as", number, "--port", cluster.ports[3]
             assert "has all writes): say --partial" in ringwise(*restore, "--before", now, code=1)
             assert "2 keys" in ringwise(*restore, "--before", now, "--partial")
-        assert "lacks some members" in ringwise(*restore)
+        assert "lacks the snapshot of n1" in ringwise(*restore, code=1)
     saturday, read = times(), Download._read
     assert saturday["good"] > saturday["complete"] == friday["complete"]
 

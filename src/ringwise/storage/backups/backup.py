@@ -259,21 +259,18 @@ class Snapshot:
         return sections_in(self.manifest.contents, slots)
 
 
-def snapshots_in(path: Path, *, partial: bool = False) -> list[Path]:
+def snapshots_in(path: Path) -> list[Path]:
     """Returns the finished snapshots of one backup, which has a snapshot for each node. `path` is that backup, or a directory
     with several backups. Raises BackupUnusable if there is no finished snapshot.
 
-    Of several backups, the function prefers the newest one that was not interrupted. With `partial`, it takes the newest one
-    with any finished snapshot. A backup that is dated in the future counts as older than all others.
-
-    A backup does not count as interrupted just because a member's snapshot is absent. The operator may not have copied that
-    snapshot here yet, and choosing an older backup would silently restore older data.
+    Of several backups, the function takes the newest one with any finished snapshot, because an older one would silently give
+    older data. No snapshot is finished before the backup has all that it will get. A backup that is dated in the future counts
+    as older than all others.
     """
     backups = [each for each in backups_in(path) or [path] if _finished_in(each)]
     if not backups:
         raise BackupUnusable(f"{path} has no finished backup")
-    preferred = [each for each in backups if partial or not is_interrupted(each)]
-    return _finished_in(max(preferred or backups, key=lambda each: recency(each.name)))
+    return _finished_in(max(backups, key=lambda each: recency(each.name)))
 
 
 def passed_over(path: Path, snapshots: list[Path]) -> list[str]:
@@ -297,15 +294,6 @@ def _finished_in(backup: Path) -> list[Path]:
 def _unfinished_in(backup: Path) -> list[Path]:
     entries = (entry for entry in backup.iterdir() if entry.suffix == UNFINISHED and not entry.is_symlink())
     return [entry for entry in entries if SNAPSHOT_NAME.fullmatch(entry.stem)]
-
-
-def is_interrupted(backup: Path) -> bool:
-    """Returns whether a backup has an unfinished snapshot without a finished one of the same node.
-
-    A node can have both if the operator has copied the backup's directory twice to the same place, during the backup and
-    after it.
-    """
-    return any(not each.with_suffix("").exists() for each in _unfinished_in(backup))
 
 
 class Backup:

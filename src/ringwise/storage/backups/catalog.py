@@ -11,11 +11,11 @@ from typing import NamedTuple
 from ringwise.core.cluster.document import Document, NodeId, TopologyTooNew
 from ringwise.storage.backups.backup import (
     MANIFEST,
+    SNAPSHOT_NAME,
     UNFINISHED,
     Backup,
     Snapshot,
     backups_in,
-    is_interrupted,
     slots_at_risk,
     snapshots_in,
 )
@@ -81,7 +81,7 @@ def _described(path: Path) -> SavedBackup:
     saved = SavedBackup(path.name, str(path), State.UNFINISHED)
     try:
         saved = saved._replace(snapshots=tuple(each.name for each in path.iterdir()))
-        if is_interrupted(path) or not saved.snapshots:
+        if not any(map(SNAPSHOT_NAME.fullmatch, saved.snapshots)):
             return saved
         snapshots = [Snapshot(each) for each in snapshots_in(path)]
         backup = Backup(snapshots)
