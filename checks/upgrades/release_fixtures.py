@@ -236,7 +236,8 @@ def nodes_in(stack: ExitStack, directory: Path, first_port: int, *options: str) 
         name, port = f"n{number + 1}", first_port + number
         given = [f"--name={name}", f"--data-dir={directory / name}", f"--expect={NODES}", "--repair-interval-s=0"]
         given += [f"--port={port}", f"--http-port={port + 1000}", f"--peer-port={port + 2000}", *options]
-        given += [f"--join=127.0.0.1:{first_port + 2000}"] if number else []
+        if number or (directory / name).exists():  # The first node founds a new cluster, but stored data have moved.
+            given.append(f"--join=127.0.0.1:{first_port + 2000}")
         nodes.append(Node(name, port, directory / name, directory / f"{name}.log", given))
         stack.callback(nodes[-1].stop)
     return nodes

@@ -181,7 +181,7 @@ def test_a_node_with_another_peer_port_is_found_though_no_document_can_be_decide
         cluster.command("dev", "stop", str(moves))
         cluster.kill(*dead)
         port = free_base(1)
-        with served(cluster, moves, port):
+        with served(cluster, moves, port, "--join", f"127.0.0.1:{cluster.ports[stays] + 2000}"):
             until(
                 lambda: seen(cluster, stays, mover) == {"epoch": epoch, "state": "alive", "members_up": "2"},
                 "the one that stays to have a link to the one that moved",

@@ -64,7 +64,7 @@ def usable_cores() -> int:
 
 def check_single(directory: Path) -> None:
     """Checks that a single node may use this data directory. Raises StartError if it was made with --processes."""
-    if (directory / LOCK).exists():
+    if os.access(directory / LOCK, os.F_OK):  # `exists` would raise in the private directory of another user.
         raise StartError(f"{directory} was made with --processes: use this option again")
 
 
@@ -119,7 +119,7 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
         """
         log.set_up("supervisor")
         values = self._values
-        if (self._directory / "identity").exists():
+        if os.access(self._directory / "identity", os.F_OK):
             raise StartError(
                 f"{self._directory} is the directory of one node: to go on with its data, move all that is in it to "
                 f"{self._directory / 'p1'}"
