@@ -398,7 +398,7 @@ def test_a_machine_with_processes_moves(machine):
     n1, n2, n3 = cluster_of(machine, processes=2)
     n1.ask("RW.AT", "all", "SET", "key", "value")
     (moved,) = copies_of(machine, [n3])
-    moved.start(*joining(n1))
+    moved.start(*re.search(r"as in (--join) (\S+);", moved.refusal()).groups())
     expect_no_alarm([n1, n2, moved])
 
 
