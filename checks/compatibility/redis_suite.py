@@ -86,6 +86,7 @@ EXPECTED_FAILURES = {
 # These fail, too. But they would leave unread messages or an open MULTI, on which the later tests of their file fail.
 # A title that begins with / is a pattern.
 SKIPPED = {
+    "acl": {"/When default user": "without a password file, the default user cannot be restricted"},
     "dump": {"/MIGRATE": "MIGRATE is not served"},
     "multi": {
         "/OOM|use-memory|queueing commands #2": _EVICTION,

@@ -13,7 +13,7 @@ from tests.runtime.certificates import certificates, directory
 from tests.runtime.introductions import introduce
 
 from ringwise.core.status_conditions import Conditions
-from ringwise.runtime.peer_authentication import Authenticator, NotAMember, PasswordAuthenticator
+from ringwise.runtime.peer_authentication import Authenticator, NotAMember, PasswordAuthenticator, ProofExchange
 from ringwise.runtime.settings import StartError
 from ringwise.runtime.tls import Certificates, TlsAuthenticator
 
@@ -47,6 +47,33 @@ def test_a_stranger_that_dials_gets_nothing_to_guess_a_password_with() -> None:
     with pytest.raises(NotAMember, match="no line in common"):
         acceptor.receive(dialler.data_to_send())
     assert not acceptor.authenticated and acceptor.data_to_send() == b""
+
+
+def exchanged(bindings: tuple[bytes, bytes], dials: list[bytes], accepts: list[bytes]):
+    """Returns the keys that each end takes as proved, and the proofs that the accepting end has shown."""
+    dialler, acceptor = ProofExchange(bindings[0], dials=True), ProofExchange(bindings[1], dials=False)
+    assert dialler.receive(acceptor.message(accepts)) and acceptor.receive(dialler.message(dials))
+    answer = acceptor.message(accepts)
+    assert not dialler.receive(answer)
+    return dialler.common(dials), acceptor.common(accepts), answer.proofs
+
+
+def bindings_of(dialling: Certificates, accepting: Certificates) -> tuple[bytes, bytes]:
+    dialler, acceptor = dialling.authenticator(True), accepting.authenticator(False)
+    introduce(dialler, acceptor, 10_000)
+    return dialler.binding, acceptor.binding
+
+
+def test_inside_tls_both_ends_find_their_common_keys_and_a_stranger_gets_no_proof() -> None:
+    bindings = bindings_of(certificates(), certificates(name="nowhere"))
+    assert exchanged(bindings, [KEY, OTHER], [KEY])[:2] == ({KEY}, {KEY})
+    assert exchanged(bindings, [OTHER], [KEY]) == (set(), set(), [])
+
+
+def test_proofs_hold_only_for_the_two_certificates_of_their_link() -> None:
+    member, between = certificates(), certificates(name="nowhere")
+    bindings = bindings_of(member, between)[0], bindings_of(between, member)[1]
+    assert exchanged(bindings, [KEY], [KEY]) == (set(), set(), [])
 
 
 def test_a_stranger_that_replays_a_proof_is_refused() -> None:

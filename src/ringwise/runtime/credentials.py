@@ -1,8 +1,8 @@
 """The passwords and certificates of a node, and their renewal while it runs.
 
 SIGHUP reads all files again. Certificates are also looked at every minute. If a file is unusable, what was read last stays in
-use, and the operator gets a condition. Clients that are logged in stay so. If a password or an authority is gone, all peers have
-to prove themselves again.
+use, and the operator gets a condition. Clients that are logged in stay so. A peer loses its links if it has proved only
+a password or an authority that is gone.
 """
 
 from __future__ import annotations
@@ -11,10 +11,12 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
+from ringwise.core.node import Node
 from ringwise.core.status_conditions import Conditions
 from ringwise.runtime import log
 from ringwise.runtime.passwords import Passwords, peer_key
 from ringwise.runtime.peer_authentication import Authenticator, PasswordAuthenticator
+from ringwise.runtime.peer_trust import PeerTrust
 from ringwise.runtime.peers import Peers
 from ringwise.runtime.settings import Settings, StartError, password_lines
 from ringwise.runtime.tls import Certificates
@@ -53,6 +55,9 @@ class Credentials:
             return self._certificates.authenticator
         return (lambda dials: PasswordAuthenticator(self._peer_keys, dials=dials)) if self._peer_keys else None
 
+    def trust_of(self, node: Node) -> PeerTrust:
+        return PeerTrust(node, self._peer_keys, has_tls=self._certificates is not None, admits_all=self.admits_all)
+
     def watch(self, peers: Peers, conditions: Conditions) -> None:
         """Reloads changed certificates and checks their expiry, now and then every minute. Does nothing without TLS."""
         if self._certificates is not None:
@@ -83,12 +88,13 @@ class Credentials:
         return password_lines(file) if file is not None else [], admin_lines
 
     def _keys_of(self, lines: list[str], admin_lines: list[str]) -> list[bytes]:
-        """Returns the keys with which peers prove that they know a password, or [] with TLS, where they show certificates
-        instead.
+        """Returns the keys with which peers prove that they know a password.
 
-        The keys come from the admin passwords if there are any, because a peer can change the members.
+        Without TLS, the keys come from the admin passwords if there are any, because a peer can change the members. With TLS,
+        an application lacks the certificate of a peer, so every line counts.
         """
-        return [peer_key(line) for line in admin_lines or lines] if self._certificates is None else []
+        counted = admin_lines or lines if self._certificates is None else [*admin_lines, *lines]
+        return [peer_key(line) for line in counted]
 
     def _read_passwords(self) -> _Read:
         """Reads the password files and installs their hashes. Returns the passwords, the admin passwords and the keys for
@@ -109,14 +115,11 @@ class Credentials:
         if isinstance(result, BaseException):
             raise result
         assert self.passwords is not None
-        before = self._peer_keys
         lines, admin_lines, self._peer_keys = result
         self.passwords.set_digests(lines, admin_lines)
         conditions.clear("passwords_unusable")
         log.info("passwords_reloaded", count=len(lines) + len(admin_lines))
-        if not {*before} <= {*self._peer_keys}:
-            log.info("password_removed", action="all peers have to prove themselves again")
-            peers.distrust()
+        peers.use_keys(self._peer_keys)
 
 
 def _certificates(settings: Settings, host: str) -> Certificates | None:

@@ -2,6 +2,7 @@
 
     TlsAuthenticator        both show a certificate of the same authority; all that follows is encrypted (tls.py)
     PasswordAuthenticator   without TLS: both prove that they know a line of the password file, without sending it
+    ProofExchange           inside TLS: both tell which lines they know, and peer_trust.py decides whether that is enough
 
 The node that dials proves itself first. So a stranger that connects to the port gets nothing to guess a password with:
 
@@ -22,6 +23,8 @@ import secrets
 from collections.abc import Sequence
 from typing import Protocol
 
+from ringwise.core.peers.messages import PasswordProofs
+
 PREFIX = b"RINGWISE"  # no frame begins like this, because its length would be too great
 NONCE_BYTES = 32
 PROOF_BYTES = 32  # SHA-256
@@ -35,6 +38,7 @@ class Authenticator(Protocol):
     """Proves, at one end of a peer link, that this node belongs to the cluster, and checks the peer's proof."""
 
     authenticated: bool  # the peer has proved itself, so frames may be sent
+    binding: bytes  # It names both ends if a ProofExchange follows, and is empty otherwise.
 
     def receive(self, data: bytes) -> bytes:
         """Takes bytes from the peer, and returns the bytes of frames among them, which are empty until the peer has proved
@@ -62,6 +66,7 @@ class PasswordAuthenticator:
 
     def __init__(self, keys: Sequence[bytes], *, dials: bool) -> None:
         self.authenticated = False
+        self.binding = b""
         self._keys = keys
         self._dials = dials
         self._role, self._peer_role = (b"dials", b"accepts") if dials else (b"accepts", b"dials")
@@ -126,3 +131,56 @@ class PasswordAuthenticator:
 
     def _proof(self, key: bytes, role: bytes) -> bytes:
         return hmac.digest(key, role + self._nonces, "sha256")
+
+
+class ProofExchange:
+    """Finds, at one end of a TLS link, which keys both ends know. It goes on while the link lives, so keys may change.
+
+        dialling node                          accepting node
+                ◀───────────────────────────── nonce a
+        nonce d, a proof for each key ───────▶
+                ◀───────────────────────────── a proof for each key, or none if no key is common
+
+    The proofs cover `binding`, so a stranger between two members cannot pass them on.
+    """
+
+    def __init__(self, binding: bytes, *, dials: bool) -> None:
+        self._binding = binding
+        self._dials = dials
+        self._role, self._peer_role = (b"dials", b"accepts") if dials else (b"accepts", b"dials")
+        self._nonce = secrets.token_bytes(NONCE_BYTES)
+        self._peer_nonce = b""
+        self._peer_proofs: list[bytes] | None = None
+
+    @property
+    def has_proofs(self) -> bool:
+        """Returns whether the peer has told which keys it knows."""
+        return self._peer_proofs is not None
+
+    @property
+    def has_sent_proofs(self) -> bool:
+        """Returns whether this end has told which keys it knows, as it does when the peer's nonce comes."""
+        return bool(self._peer_nonce)
+
+    def receive(self, message: PasswordProofs) -> bool:
+        """Takes a message of the peer, and returns whether the peer waits for an answer."""
+        is_only_nonce = self._dials and not self._peer_nonce
+        self._peer_nonce = self._peer_nonce or message.nonce
+        if not is_only_nonce:
+            self._peer_proofs = message.proofs
+        return is_only_nonce or not self._dials
+
+    def message(self, keys: Sequence[bytes]) -> PasswordProofs:
+        """Returns what to tell the peer now."""
+        shown = keys if self._dials or self.common(keys) else ()
+        return PasswordProofs(self._nonce, [self._proof(key, self._role) for key in shown])
+
+    def common(self, keys: Sequence[bytes]) -> frozenset[bytes]:
+        """Returns those of the keys that the peer has proved."""
+        expected = {key: self._proof(key, self._peer_role) for key in keys}
+        proofs = self._peer_proofs or ()
+        return frozenset(key for key in keys if any(hmac.compare_digest(expected[key], each) for each in proofs))
+
+    def _proof(self, key: bytes, role: bytes) -> bytes:
+        nonces = self._nonce + self._peer_nonce if self._dials else self._peer_nonce + self._nonce
+        return hmac.digest(key, b"tls " + role + self._binding + nonces, "sha256")

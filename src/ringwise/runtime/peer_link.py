@@ -12,13 +12,14 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Protocol, cast
 
-from ringwise.core.peers.messages import Hello, NodeId, decode
+from ringwise.core.peers.messages import Hello, NodeId, PasswordProofs, decode, encode
 from ringwise.core.peers.window import HUGE_BYTES
 from ringwise.runtime import log
-from ringwise.runtime.peer_authentication import PREFIX, Authenticator, NotAMember
+from ringwise.runtime.peer_authentication import PREFIX, Authenticator, NotAMember, ProofExchange
+from ringwise.runtime.peer_trust import PeerTrust
 from ringwise.runtime.sockets import address_text, keep_alive, send_at_once
 from ringwise.runtime.turn import Turn
 from ringwise.wire.frame import MEMBER_FRAME_BYTES_MAX, FrameDamaged, FrameReader
@@ -43,11 +44,13 @@ class LinkOwner(Protocol):
     node: Node
     turn: Turn
     authenticator: Callable[[bool], Authenticator] | None
+    trust: PeerTrust
     links: set[PeerLink]
     partition: str
 
     def hello(self) -> bytes: ...
-    def report_stranger(self, name: str, reason: str) -> None: ...
+    def report_stranger(self, name: str, reason: str, node: NodeId = b"") -> None: ...
+    def review(self, links: Iterable[PeerLink]) -> None: ...
 
 
 class PeerLink(asyncio.Protocol):
@@ -70,6 +73,8 @@ class PeerLink(asyncio.Protocol):
         self.hello: Hello | None = None  # of the peer
         self.closed = asyncio.Event()
         self.close_reason = ""
+        # The peer has proved these keys of this node inside TLS. It is None if the link has no exchange of proofs.
+        self.proved: frozenset[bytes] | None = None
         self.is_probe = False  # it was closed after the Hello, which is all that was needed
         self.has_gap = False  # a partition has dropped frames, so the rest of the stream is useless
         self.is_incoming = dialled is None
@@ -78,6 +83,7 @@ class PeerLink(asyncio.Protocol):
         self._dialled = dialled
         self._judge = judge
         self._authenticator = peers.authenticator(dialled is not None) if peers.authenticator is not None else None
+        self._exchange: ProofExchange | None = None
         self._frames = FrameReader(decode)
         self._transport: asyncio.Transport | None = None
         self._file = -1  # of the connected socket
@@ -154,7 +160,7 @@ class PeerLink(asyncio.Protocol):
         if self._authenticator is not None:
             transport.write(self._authenticator.data_to_send())
         elif not self.is_quiet:
-            self.send_hello(self._peers.hello())
+            self.send_frame(self._peers.hello())
 
     def data_received(self, data: bytes) -> None:
         if self._peers.partition == "in":
@@ -177,10 +183,12 @@ class PeerLink(asyncio.Protocol):
         node.received_messages += len(messages)
         try:
             for message in messages:
-                if self.hello is not None:
+                if self.hello is not None and type(message) is not PasswordProofs:
                     node.receive(self, message)
                 elif self.close_reason:
                     break
+                elif isinstance(message, PasswordProofs) and self._exchange is not None:
+                    self._receive_proofs(self._exchange, message)
                 elif isinstance(message, Hello):
                     self._judge(self, message)
                 else:
@@ -216,9 +224,28 @@ class PeerLink(asyncio.Protocol):
 
     # -- called by peers.py and the dialer
 
-    def send_hello(self, frame: bytes) -> None:
+    def send_frame(self, frame: bytes) -> None:
         if self._transport is not None and not self._transport.is_closing():
             self._transport.write(frame if self._authenticator is None else self._authenticator.wrap(frame))
+
+    def renew_proofs(self) -> None:
+        """Tells the peer that this node's keys have changed."""
+        if self._exchange is not None and self._exchange.has_sent_proofs:
+            self.proved = self._exchange.common(self._peers.trust.keys)
+            self._send_proofs(self._exchange)
+
+    def check_trust(self, hello: Hello | None) -> bool:
+        """Returns whether the peer has proved enough, and otherwise closes the link. `hello` is the peer's, if it has come."""
+        reason = self._peers.trust.refusal(self.proved, hello)
+        if reason and self._transport is not None and not self.close_reason:
+            self.close_reason = reason
+            if self._peers.node.topology.document is not None:  # An empty node tells why it waits.
+                self._peers.report_stranger(self._name(), reason, hello.node if hello is not None else b"")
+            if self.hello is None:
+                self._transport.close()  # not `abort`, because the proofs tell the peer the reason
+            else:
+                self.abort()
+        return not reason
 
     def accept(self, hello: Hello) -> None:
         self.hello = hello
@@ -253,8 +280,8 @@ class PeerLink(asyncio.Protocol):
     def _authenticate(self, authenticator: Authenticator, data: bytes) -> bytes:
         """Passes received bytes through the authenticator, and returns the bytes of frames among them.
 
-        It continues the handshake, and sends this node's Hello once the peer has proved itself. If the proof fails, it closes
-        the link and returns b"".
+        It continues the handshake. After that, it begins the exchange of proofs, or sends this node's Hello if there is no such
+        exchange. If the handshake fails, it closes the link and returns b"".
         """
         transport = self._transport
         was_authenticated = authenticator.authenticated
@@ -270,9 +297,31 @@ class PeerLink(asyncio.Protocol):
             return b""
         if reply := authenticator.data_to_send():
             transport.write(reply)
-        if authenticator.authenticated and not was_authenticated and not self.is_quiet:
-            self.send_hello(self._peers.hello())
+        if authenticator.authenticated and not was_authenticated:
+            if not authenticator.binding:
+                self._greet()
+            else:
+                self._exchange = ProofExchange(authenticator.binding, dials=not self.is_incoming)
+                if self.is_incoming:
+                    self._send_proofs(self._exchange)
         return frames
+
+    def _send_proofs(self, exchange: ProofExchange) -> None:
+        self.send_frame(encode(exchange.message(self._peers.trust.keys)))
+
+    def _receive_proofs(self, exchange: ProofExchange, message: PasswordProofs) -> None:
+        had_proofs = exchange.has_proofs
+        if exchange.receive(message):
+            self._send_proofs(exchange)
+        self.proved = exchange.common(self._peers.trust.keys)
+        if self.hello is not None:
+            self._peers.review([self])
+        elif exchange.has_proofs and not had_proofs:
+            self._greet()
+
+    def _greet(self) -> None:
+        if self.check_trust(None) and not self.is_quiet:
+            self.send_frame(self._peers.hello())
 
     def _report_full(self) -> None:
         name = self._name()

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -39,6 +39,7 @@ from ringwise.runtime.peer_link import (
     Address,
     PeerLink,
 )
+from ringwise.runtime.peer_trust import PeerTrust
 from ringwise.runtime.resolver import Resolver
 from ringwise.runtime.settings import hosts_in
 from ringwise.runtime.sockets import address_text, listening_addresses, unix_socket_name
@@ -91,11 +92,13 @@ class Peers:
         authenticator: Callable[[bool], Authenticator] | None = None,
         cipher: DatagramCipher | None = None,
         port_offset: Callable[[NodeId], int] = lambda _: 0,
+        trust: PeerTrust | None = None,
     ) -> None:
         """Prepares the connections, without listening or dialling yet.
 
         `authenticator` makes the authenticator for a new link, given whether this node has dialled it. It and `cipher` are
-        None in a cluster without credentials. `port_offset` returns what to add to a member's peer port.
+        None in a cluster without credentials. `port_offset` returns what to add to a member's peer port. Without `trust`,
+        the node has no password to prove inside TLS.
         """
         self._port_offset = port_offset
         self.loop = loop
@@ -103,6 +106,7 @@ class Peers:
         self.turn = turn
         self.authenticator = authenticator
         self.cipher = cipher
+        self.trust = trust or PeerTrust(node)
         self.resolver = Resolver(loop)
         self.introduction = Introduction(node.member, node.topology)
         self.links: set[PeerLink] = set()
@@ -110,6 +114,7 @@ class Peers:
         self._silence_timer: asyncio.TimerHandle | None = None
         self._strangers = log.LimitedWarning("peer_refused")
         self._stranger_timer: asyncio.TimerHandle | None = None
+        self._last_stranger: NodeId = b""  # if it has sent a Hello
         self._rng = rng
         self._dialers: dict[NodeId, Dialer] = {}
         self.seeds: list[Dialer] = []  # for the addresses of --join
@@ -123,6 +128,7 @@ class Peers:
         self._is_dialing = True  # the first attempts to reach the members have not ended
         self._dialing_limit: asyncio.Task[None] | None = None
         node.set_dialing(True)
+        self.trust.update()
 
     async def listen(self, address: Address, shares_machine: bool = False) -> None:
         """Starts to accept peer links at the address, and on a Unix socket for peers on this machine where possible. Raises
@@ -192,7 +198,11 @@ class Peers:
 
         `dialer` is None if the peer has dialled.
         """
+        if not link.check_trust(hello):
+            return
         reason = self.node.check_hello(hello, link)
+        if reason is None:
+            self._note_trusted(link, hello)
         if isinstance(reason, Copy):
             self._refuse_copy(dialer, link, reason)
             return
@@ -225,13 +235,20 @@ class Peers:
         if self.cipher is not None:
             self.cipher.add_sender(hello.node, hello.datagram_key)
         if link.is_quiet:
-            link.send_hello(self.hello())
+            link.send_frame(self.hello())
         link.accept(hello)
         if dialer is not None:
             dialer.link_up()
             log.info("link_up", peer=hello.name, address=address_text((hello.host, hello.peer_port)))
             self.node.link_up(link)
             self.check_tried()
+
+    def _note_trusted(self, link: PeerLink, hello: Hello) -> None:
+        self.trust.note(hello, link.proved)
+        self.trust.update()
+        if hello.node == self._last_stranger:  # It had joined through a node of 0.9.0, before this node heard of that.
+            self._last_stranger = b""
+            self.node.conditions.clear("peer_refused")
 
     def _refuse_copy(self, dialer: Dialer | None, link: PeerLink, copy: Copy) -> None:
         """Closes a link on which one of the two nodes runs, or may run, on a copied data directory (T9).
@@ -244,7 +261,7 @@ class Peers:
             return
         if link.is_quiet:
             # The peer needs a Hello for its verdict. If that is still open, it may accept this node, and must not dial it.
-            link.send_hello(self.hello(self.introduction.recorded_address if isinstance(copy, Undecided) else None))
+            link.send_frame(self.hello(self.introduction.recorded_address if isinstance(copy, Undecided) else None))
         link.refuse(str(copy))
         if dialer is not None:
             dialer.fail(str(copy))
@@ -344,6 +361,27 @@ class Peers:
             self.turn.enter()
             self.node.set_dialing(False)
 
+    def use_keys(self, keys: Sequence[bytes]) -> None:
+        """Takes the keys of changed password files. Inside TLS, the links prove them anew, and need not be closed for that."""
+        has_lost_key = not {*self.trust.keys} <= {*keys}
+        self.trust.keys = keys
+        if self.trust.has_tls:
+            for link in list(self.links):
+                link.renew_proofs()
+            self.review(self.links)
+        elif has_lost_key:
+            log.info("password_removed", action="all peers have to prove themselves again")
+            self.distrust()
+
+    def review(self, links: Iterable[PeerLink]) -> None:
+        """Closes those of the links whose peers have not proved enough. Call it when proofs, keys or the topology change."""
+        accepted = [(link, link.hello) for link in links if link.hello is not None]
+        for link, hello in accepted:
+            self.trust.note(hello, link.proved)
+        self.trust.update()
+        for link, hello in accepted:
+            link.check_trust(hello)
+
     def distrust(self) -> None:
         """Closes all links and renews the gossip key, so that all peers must authenticate again. Call it when a credential
         was withdrawn.
@@ -356,15 +394,16 @@ class Peers:
         """Returns this node's encoded Hello, which is the first frame of a link. If `address` is given, it replaces the
         node's own address.
         """
-        hello = self.node.hello()
+        hello = msgspec.structs.replace(self.node.hello(), wants_proof=self.trust.wants_proof)
         if address is not None:
             hello = msgspec.structs.replace(hello, host=address[0], peer_port=address[1])
         return encode(hello if self.cipher is None else msgspec.structs.replace(hello, datagram_key=self.cipher.key))
 
-    def report_stranger(self, name: str, reason: str) -> None:
+    def report_stranger(self, name: str, reason: str, node: NodeId = b"") -> None:
         """Logs that a peer without the cluster's credentials was refused, and shows that to the operator as a condition for
-        ten minutes.
+        ten minutes, or until the peer with the id `node` is accepted.
         """
+        self._last_stranger = node
         self._strangers.log(peer=name, reason=reason)
         self.node.conditions.set(
             "peer_refused",

@@ -308,7 +308,8 @@ class Process:
         self._turn = turn = Turn(loop, node, store, self._after_turn, _fail)
         authenticator = credentials.authenticator
         cipher = DatagramCipher(identity.node) if authenticator is not None else None
-        self._peers = peers = Peers(loop, node, turn, rng, authenticator, cipher, self._port_offset)
+        trust = credentials.trust_of(node)
+        self._peers = peers = Peers(loop, node, turn, rng, authenticator, cipher, self._port_offset, trust)
         self._gossip = GossipSocket(
             loop, node.liveness, turn, peers.resolver, lambda: peers.partition, cipher, self._port_offset
         )
@@ -341,6 +342,7 @@ class Process:
             passwords=credentials.passwords,
             admits_all=credentials.admits_all,
             is_admin_password=credentials.is_admin_password,
+            guards_peer_port=trust.guards_peer_port,
             jobs=self._jobs,
             connections_max=file_limits.clients,
             first_id=first_id_of(node.id),
@@ -587,6 +589,7 @@ class Process:
             self._identity.joined(document.cluster, node.name)
             log.set_up(node.name)
         log.info("topology", epoch=document.epoch, formed=document.formed, members=len(document.members))
+        self._peers.review(self._peers.links)
         if node.replaced is not None:  # T4
             self._stop.set()
             return

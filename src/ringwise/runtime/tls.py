@@ -1,7 +1,8 @@
 """TLS for clients, HTTP and peer links, all from one certificate.
 
 Clients check the certificate of the node, and show a password. Peers check that the certificate of the other is of the same
-authority. They ignore the names in it, because members may move, and the Hello says which member it is.
+authority. They ignore the names in it, because members may move, and the Hello says which member it is. Peers then
+prove a password, if both have named PROOFS_PROTOCOL in the handshake, which 0.9.0 does not.
 
 New files on disk are used within a minute, without a restart. They get new contexts, because OpenSSL only adds to a context: it
 would keep each authority, and a certificate for each type of key.
@@ -9,6 +10,7 @@ would keep each authority, and a certificate for each type of key.
 
 from __future__ import annotations
 
+import hashlib
 import re
 import ssl
 from contextlib import suppress
@@ -23,6 +25,7 @@ from ringwise.runtime.settings import StartError
 
 RECORD_BYTES_MAX = 16 * 1024  # of plaintext, by the protocol
 WARNING_TIME = timedelta(days=14)  # before a certificate expires
+PROOFS_PROTOCOL = "ringwise-proofs"  # for ALPN
 _PEM_BODY = re.compile(rb"CERTIFICATE-----([^-]+)-----END")
 
 
@@ -68,10 +71,15 @@ class TlsSocket(ssl.SSLSocket):
 
 
 class TlsAuthenticator:
-    """Runs TLS for one end of a peer link, on bytes in memory. It implements `peer_authentication.Authenticator`."""
+    """Runs TLS for one end of a peer link, on bytes in memory. It implements `peer_authentication.Authenticator`.
 
-    def __init__(self, context: ssl.SSLContext, *, dials: bool, name: str | None = None) -> None:
+    `certificate` is the one that the context shows, in DER.
+    """
+
+    def __init__(self, context: ssl.SSLContext, *, dials: bool, name: str | None = None, certificate: bytes = b""):
         self.authenticated = False
+        self.binding = b""
+        self._certificate = certificate
         self._input = ssl.MemoryBIO()
         self._output = ssl.MemoryBIO()
         self._object = context.wrap_bio(self._input, self._output, server_side=not dials, server_hostname=name)
@@ -85,6 +93,9 @@ class TlsAuthenticator:
             if not self.authenticated:
                 self._object.do_handshake()
                 self.authenticated = True
+                if self._object.selected_alpn_protocol() == PROOFS_PROTOCOL:
+                    own, other = self._certificate, self.peer_certificate()
+                    self.binding = hashlib.sha256(other + own if self._object.server_side else own + other).digest()
             while part := self._object.read(RECORD_BYTES_MAX):
                 parts.append(part)
         except (ssl.SSLWantReadError, ssl.SSLZeroReturnError):
@@ -101,6 +112,12 @@ class TlsAuthenticator:
 
     def data_to_send(self) -> bytes:
         return self._output.read()
+
+    def peer_certificate(self) -> bytes:
+        """Returns the peer's certificate in DER. Call it after the handshake."""
+        certificate = self._object.getpeercert(binary_form=True)
+        assert certificate is not None
+        return certificate
 
     def peer_certificate_expires(self) -> datetime:
         """Returns the time at which the peer's certificate expires. Call it after the handshake."""
@@ -131,6 +148,8 @@ class _Contexts:
         self._checking_names = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         for context in (self.clients, self._accepting):
             context.options |= ssl.OP_NO_RENEGOTIATION
+        for context in (self._accepting, self._dialling):
+            context.set_alpn_protocols([PROOFS_PROTOCOL])
         try:
             for context in (self.clients, self._accepting, self._dialling):
                 context.load_cert_chain(certificate, key, password=lambda: b"")  # never asks on the terminal
@@ -147,16 +166,20 @@ class _Contexts:
             missing = next((file for file in (certificate, key, authority) if not file.is_file()), certificate)
             raise StartError(f"cannot read {missing}: {error.strerror}") from error
         self._refusals: dict[str, str] = {}
+        self._certificate = b""
         try:
             acceptor = self.authenticator(False)
             _shake_hands(self.authenticator(True), acceptor)
+            self._certificate = acceptor.peer_certificate()
             self.expires = acceptor.peer_certificate_expires()
             self.names = acceptor.peer_certificate_names()
         except NotAMember as refusal:
             raise StartError(f"other members would refuse the certificate {certificate}: {refusal}") from refusal
 
     def authenticator(self, dials: bool) -> TlsAuthenticator:
-        return TlsAuthenticator(self._dialling if dials else self._accepting, dials=dials)
+        return TlsAuthenticator(
+            self._dialling if dials else self._accepting, dials=dials, certificate=self._certificate
+        )
 
     def refusal_as(self, host: str) -> str:
         """Returns why a client that dials this host would refuse the node's certificate, or "" if it would accept it.

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from redis.exceptions import RedisError
-from tests.cluster.backup_commands import ringwise, running
+from tests.cluster.backup_commands import ringwise
 from tests.cluster.conftest import Cluster, until
 
 
@@ -83,10 +83,10 @@ def test_options_reach_every_node_and_the_whole_speaks_json(tmp_path: Path) -> N
 
 @pytest.mark.long
 def test_a_password_of_the_default_user_is_asked_for_at_once(tmp_path: Path) -> None:
-    with running(tmp_path, 2) as cluster:
-        (tmp_path / "password").write_text(ringwise("user", "set", "default", "--new-password", "--port", cluster.port))
-        cluster.command("dev", "stop", "2")
-        assert "dev --password-file FILE" in cluster.command("dev", "start", "2", code=1)
+    (tmp_path / "password").write_text("first")
+    with Cluster(tmp_path, "--password-file", "password", nodes=2) as cluster:
+        login = "--port", cluster.port, "--password", "first"
+        (tmp_path / "password").write_text(ringwise("user", "set", "default", "--new-password", *login))
         cluster.stop()
-        cluster.options = "--password-file", "password"
+        assert "dev --password-file FILE" in cluster.command("dev", code=1)
         cluster.start()

@@ -65,6 +65,16 @@ def test_a_restarted_node_knows_the_users(site):
     assert site.open(node, "web")("PING") == "PONG"
 
 
+def test_no_rule_restricts_the_default_user_while_nodes_need_no_password(site):
+    site.clients_of(site.nodes[0]).guards_peer_port = lambda: False
+    rules = ["off", ">pw", "resetpass", "reset", "-@all", "-flushall", "resetkeys", "resetchannels", "db=1"]
+    lines = [f"ACL SETUSER default {each}" for each in rules]
+    for line in (*lines, f"ACL LOAD {quote('user default on >pw ~* &* +@all')}"):
+        assert "first start all nodes with one --password-file" in site.admin(line), line
+    assert not site.nodes[0].topology.document.users
+    assert site.admin.all(f"ACL SETUSER default on nopass {EVERYTHING}; ACL SETUSER web on >pw") == ["OK", "OK"]
+
+
 def test_a_subscriber_that_loses_its_channel_is_closed(site):
     site.add_user("web", "&news &sport +@all")
     news, sport = (site.open(site.nodes[1], "web", f"SUBSCRIBE {name}") for name in ("news", "sport"))

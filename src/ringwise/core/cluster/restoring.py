@@ -31,11 +31,17 @@ class SavedBuckets(msgspec.Struct, frozen=True):
     own_named: list[int]
     libraries: list[Library] = []
     key_events: str = ""
+    users: list[User] = []  # They are only checked when a restore begins, and taken over when it ends.
 
     @staticmethod
     def of(document: Document) -> SavedBuckets:
         return SavedBuckets(
-            document.buckets, document.named, document.own_named, document.libraries, document.key_events
+            document.buckets,
+            document.named,
+            document.own_named,
+            document.libraries,
+            document.key_events,
+            document.users,
         )
 
 

@@ -106,6 +106,7 @@ class Topology:
         self.bootstrapping: frozenset[NodeId] = frozenset()
         self.former: dict[NodeId, Former] = {}
         self.formats: dict[NodeId, int] = {}  # the newest format that each node can read, from its Hello (T6)
+        self.unproved: frozenset[NodeId] = frozenset()  # members that have yet to prove a common password (P1)
         self.me: NodeId = b""  # the node that has this topology. It is set before the first document
         self.datacenter = ""  # the data centre of this node
         self.rank = 0  # the index of this node among the members of its data centre, sorted by id
@@ -262,11 +263,13 @@ class Topology:
         """Returns the names of the members in `document` that may be unable to read the format `needed` (T6).
 
         Members report their newest format when they connect. A member that has not connected since this node started is
-        assumed to read the current document's format and that of the previous release, but no newer format.
+        assumed to read the current document's format and that of the previous release, but no newer format. The format that
+        demands passwords of all peers also waits for the members that are `unproved`.
         """
         known = max(self.format, FORMAT_BEFORE)
         members = [member for member in document.members if member.id not in document.former_ids]
-        return [member.name for member in members if self.formats.get(member.id, known) < needed]
+        unproved = self.unproved if self.format < Format.PROVED_PASSWORDS <= needed else ()
+        return [each.name for each in members if self.formats.get(each.id, known) < needed or each.id in unproved]
 
     def install(self, document: Document) -> bool:
         """Makes a decided document the current one, and rebuilds all tables from it.

@@ -90,6 +90,14 @@ class Hello(_Message, frozen=True, tag=1):
     datagram_key: bytes = b""  # with which the sender encrypts its datagrams; empty: it does not
     format: int = 3  # the newest of topology documents that the sender can read (T6); release 0.1.0 does not tell it
     origin: Origin | None = None  # Releases before 0.8.0 do not tell it.
+    wants_proof: bool = False  # The sender admits no new node without the proof of a password (P1).
+
+
+class PasswordProofs(_Message, frozen=True, tag=183):
+    """Proves inside TLS which passwords the sender knows (P1). The link handles it, before and after the Hello."""
+
+    nonce: bytes
+    proofs: list[bytes]
 
 
 class TellDiskMark(_Message, frozen=True, tag=180):

@@ -267,3 +267,9 @@ def rights_of(document: Document | None, name: bytes) -> Rights | None:
 
 def default_rights(document: Document | None) -> Rights:
     return rights_of(document, DEFAULT_USER) or OF_NOBODY
+
+
+def restricts_default(document: Document | None) -> bool:
+    """Returns whether the rules of the default user keep anything from a client that has not logged in."""
+    rights = default_rights(document)
+    return not (rights.is_open and rights.is_unlimited)

@@ -14,7 +14,7 @@ from ringwise.core.cluster.users import with_users
 from ringwise.core.errors import Refused
 from ringwise.core.fibers import wait
 from ringwise.server.access.categories import CATEGORIES
-from ringwise.server.access.rights import DEFAULT_USER, Rights, default_rights, rights_of
+from ringwise.server.access.rights import DEFAULT_USER, Rights, default_rights, restricts_default, rights_of
 from ringwise.server.access.rules import Account, Selector
 from ringwise.server.access.users_file import accounts_in, checked_name
 from ringwise.server.commands.redis_commands import GROUPS
@@ -130,6 +130,7 @@ def _change(call: Call, changes_of: Callable[[Document], Changes]) -> None:
         if rules.get(DEFAULT_USER) == default_rights(None).account.rules():
             rules[DEFAULT_USER] = None
         changed = with_users(document, rules)
+        check_peer_port(call, document, changed)
         made.append((changed or document).users)
         return changed
 
@@ -149,6 +150,15 @@ def _change(call: Call, changes_of: Callable[[Document], Changes]) -> None:
         client.transport.close_when_answered()
     call.hold_back_others()
     wait(partial(call.node.change_buckets, following))
+
+
+def check_peer_port(call: Call, document: Document, changed: Document | None) -> None:
+    """Raises ChangeRefused if a change would begin to restrict the default user while a node needs no password to join (P5)."""
+    if restricts_default(changed) and not restricts_default(document) and not call.client.clients.guards_peer_port():
+        raise ChangeRefused(
+            "the default user cannot be restricted while any node may join without a password and read all keys: "
+            "first start all nodes with one --password-file or --admin-password-file (docs/operate/security.md)"
+        )
 
 
 def _check_name(table: CommandTable, rule: str) -> None:

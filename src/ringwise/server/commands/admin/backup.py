@@ -16,6 +16,7 @@ from ringwise.core.transfer.task_notes import TaskNote, decode_note
 from ringwise.core.undo.order import Order
 from ringwise.server.access.rules import Account
 from ringwise.server.access.users_file import checked_name
+from ringwise.server.commands.admin.acl import check_peer_port
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call
@@ -79,7 +80,7 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Value
                 raise Refused("these are not the buckets of a backup; use 'ringwise restore'") from error
             if normalized(saved.key_events) != saved.key_events:
                 raise Refused("the setting of key events has unknown letters, so it is not that of a backup")
-            change = partial(begin_restore, backup=name, saved=saved, members_expected=node.config.members_expected)
+            change = partial(_begin_restore, call, name, saved, _checked(saved.users))
         case b"NOTES" | b"ROWS" | b"VERIFY", _ if not (document.formed or document.restoring):
             raise Busy("this node has not heard of a restore yet")
         case b"NOTES", []:
@@ -99,12 +100,27 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Value
         case b"END", []:
             change = partial(end_restore, backup=name)
         case b"END", [users]:
-            change = partial(end_restore, backup=name, saved=_users_in(users))
+            change = partial(_end_restore, call, name, _users_in(users))
         case b"BUCKET", [_source, _target]:  # it is there for the audit log; the keys come as any client's do
             return DONE
         case _:
             raise CommandError(SYNTAX)
     return _without_users(wait(partial(node.change_buckets, change)))
+
+
+def _begin_restore(
+    call: Call, name: str, saved: SavedBuckets, users: list[User], document: Document
+) -> Document | None:
+    """Returns what `begin_restore` does, but refuses at once if the end of the restore would be refused."""
+    changed = begin_restore(document, name, saved, call.node.config.members_expected)
+    _end_restore(call, name, users, changed or document)
+    return changed
+
+
+def _end_restore(call: Call, name: str, users: list[User], document: Document) -> Document | None:
+    changed = end_restore(document, name, users)
+    check_peer_port(call, document, changed)
+    return changed
 
 
 def _note_in(packed: bytes) -> TaskNote:
@@ -119,6 +135,10 @@ def _users_in(packed: bytes) -> list[User]:
         users = msgspec.msgpack.decode(packed, type=list[User])
     except (msgspec.MsgspecError, RecursionError) as error:
         raise Refused("these are not the users of a backup; use 'ringwise restore'") from error
+    return _checked(users)
+
+
+def _checked(users: list[User]) -> list[User]:
     return [User(checked_name(each.name), Account().with_rules(each.rules).rules(), each.since) for each in users]
 
 
