@@ -57,7 +57,7 @@ help:
 	@echo "make telegraf-check  whether InfluxDB takes all that Telegraf's Redis input reads from nodes"
 	@echo "make redis-suite REDIS_SOURCE=FOLDER   Redis's own tests, from the source of Redis 7.2.6"
 	@echo "make install-checks  the installation on the oldest and the newest Python; needs micromamba"
-	@echo "make upgrade-check  five nodes are upgraded from the last release, one by one and under load (about three minutes); also with ARGS='--processes 2 --tls'"
+	@echo "make upgrade-check  five nodes are upgraded from the last release, one by one and under load (about three minutes); also with ARGS='--processes 2 --tls --passwords hashes'"
 	@echo "make release-fixture RELEASE=COMMIT   has a release write the data that the tests of upgrades open"
 	@echo "make deploy-checks  the files in deploy/, in network namespaces; needs root and micromamba (about ten minutes)"
 	@echo "make vm-check  the systemd units on arm64, in QEMU; needs root on Debian (about ten minutes)"

@@ -8,7 +8,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from harness import tls
+from harness import login, tls
 
 PIPELINE = 500
 
@@ -19,6 +19,7 @@ redis.utils.get_lib_version = cache(redis.utils.get_lib_version)
 def client_of(port: int, timeout_s: float = 30.0, **options: Any) -> redis.Redis:
     """It speaks RESP3 and returns text, unless the `options` of `redis.Redis` say otherwise."""
     defaults = {"host": "127.0.0.1", "protocol": 3, "decode_responses": True, "retry": Retry(NoBackoff(), 0)}
+    defaults["password"] = login.password()
     return redis.Redis(port=port, socket_timeout=timeout_s, **defaults | tls.redis_options() | options)
 
 

@@ -24,7 +24,7 @@ from typing import Self
 
 import hiredis
 
-from harness import tls
+from harness import login, tls
 from harness.generator import command
 from harness.ports import free_base, free_ports
 from harness.preloaded import RINGWISE
@@ -48,6 +48,8 @@ class BenchmarkError(Exception):
 def ask(port: int, *words: str, timeout_seconds: float = 5.0) -> object:
     """One command on a connection of its own; an error answer comes back as an exception object."""
     with tls.connect("127.0.0.1", port, timeout_seconds) as connection:
+        if (password := login.password()) and (reply := exchange(connection, b"AUTH", password.encode())) != "OK":
+            return reply
         return exchange(connection, *(word.encode() for word in words))
 
 

@@ -1,6 +1,7 @@
 """Upgrades a cluster from the last release, node by node, while clients write: one command that finds any loss.
 
-    python -m checks.upgrades.upgrade [--from RELEASE] [--processes N] [--tls] [--rate OPERATIONS/S] [--logs DIRECTORY]
+    python -m checks.upgrades.upgrade [--from RELEASE] [--processes N] [--tls] [--passwords same|hashes]
+                                      [--rate OPERATIONS/S] [--logs DIRECTORY]
 
 Five nodes run the earlier version, which `git archive` takes from the history of this clone. They get keys of all types. Client
 processes (checks.workloads.keys, "mixed") use every node at `quorum`: GET, SET, DEL and INCR. At each step, the keys of
@@ -12,6 +13,8 @@ All the time, transfers race in a grouped bucket, on a hash tag and across group
 
 With `--processes`, each node is a machine: one `ringwise serve --processes N`, which stops and starts as a whole. Its clients use
 the shared port. With `--tls`, all clients, commands and peers use TLS, with a certificate that is made for this run.
+With `--passwords`, all need a password. With `hashes`, which needs TLS, each node has another hash of it. `status` then has to
+say that the upgrade cannot end, and the check follows its advice under load (P1).
 
 Exits with 1 if a client gets an error, if something acknowledged is lost, if a deleted value is back, or if a key of the earlier
 version reads differently. So it does if members that run the earlier version get a topology that they cannot read (T6).
@@ -23,6 +26,7 @@ from __future__ import annotations
 import argparse
 import random
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -38,7 +42,7 @@ from pathlib import Path
 from typing import Any
 
 import redis
-from harness import report, servers, tls
+from harness import login, report, servers, tls
 from harness.clients import client_of
 from harness.ledger import Ledger, Operation
 from harness.load import Load
@@ -55,6 +59,7 @@ from ringwise.admin.node_client import Credentials, NodeClient
 from ringwise.cli.authority import make_authority, make_certificate
 from ringwise.cli.jobs import document_at
 from ringwise.core.cluster.formats import FORMAT
+from ringwise.runtime.passwords import HASHER
 
 RELEASE = RELEASES[-1]  # the only one that runs beside this version
 NODES = 5
@@ -65,6 +70,8 @@ RATE = 120.0
 OPERATIONS_MIN = 100  # by the clients of each node in each phase, however slow the machine
 PHASE_S_MAX = 90.0
 READABLE_S = 30.0
+PASSWORD = "upgrade-check"
+UNPROVED = "the upgrade cannot end"
 BANK_PAUSE_S = 0.5  # between two requests of a client
 
 
@@ -107,14 +114,15 @@ class Banks:
 
 
 class Upgrade:
-    """The nodes and their clients."""
+    """The nodes and their clients. `hash_files` are their password files, if these have no line in common."""
 
-    def __init__(self, nodes: list[Node], witness: Node, rate: float, processes: int) -> None:
+    def __init__(self, nodes: list[Node], witness: Node, rate: float, processes: int, hash_files: list[Path]) -> None:
         # Contexts name the nodes that wrote, so they differ between two clusters.
         self.reads = [each for each in reads(RELEASE, "changed:") if " RW." not in each]
         self._nodes = nodes
         self._witness = witness
         self._processes = processes
+        self._hash_files = hash_files
         self._changes = 0
         self._rate = rate / len(nodes)
         self._loads: dict[str, ClientProcess] = {}  # by node
@@ -140,6 +148,8 @@ class Upgrade:
             self._begin(f"the start of {node.name}")
             node.start()
             servers.until(node.takes_writes, f"{node.name} takes writes")
+            if self._hash_files and node is self._nodes[-1]:
+                self._share_a_line()
             servers.until(lambda: self._command("status").returncode == 0, "status is content")
             self._start_load(node)
             self._banks.ports.append(node.port)
@@ -162,6 +172,27 @@ class Upgrade:
         self._banks.stop()
         for load in self._loads.values():
             load.abandon()
+
+    def _share_a_line(self) -> None:
+        """Waits until `status` asks for a common line, and gives one to all nodes. That must not cost a link."""
+        servers.until(lambda: UNPROVED in self._command("status").stdout, f"status says that {UNPROVED}")
+        self._wait_for_clients()
+        members = self._members(self._nodes)
+        if any(_format(each) == FORMAT for each in members):
+            self.failures.append("the upgrade has ended without a common line")
+        self._begin("the change of the password files")
+        lost = self._lost_links()
+        line = self._hash_files[0].read_text()
+        for node, file in zip(self._nodes, self._hash_files, strict=True):
+            file.write_text(line)
+            node.send_signal(signal.SIGHUP)
+        servers.until(lambda: all(_format(each) == FORMAT for each in members), "the upgrade ends")
+        self._wait_for_clients()
+        if self._lost_links() != lost:
+            self.failures.append("the end of the upgrade has closed links")
+
+    def _lost_links(self) -> int:
+        return sum(node.log.read_text().count(" link_down ") for node in self._nodes)
 
     def _begin(self, phase: str) -> None:
         self._phases.append((time.monotonic(), phase))
@@ -269,7 +300,7 @@ class Upgrade:
 
 
 def _admin_client(port: int) -> NodeClient:
-    return NodeClient("127.0.0.1", port, Credentials(tls=tls.context()))
+    return NodeClient("127.0.0.1", port, Credentials(login.password(), tls.context()))
 
 
 def _format(member: NodeClient) -> int:
@@ -282,6 +313,25 @@ def _set_up_tls(directory: Path) -> list[str]:
     make_certificate(directory, "node", ["127.0.0.1"])
     tls.trust(directory / "ca.pem")
     return [f"--tls-cert={directory}/node.pem", f"--tls-key={directory}/node-key.pem", f"--tls-ca={directory}/ca.pem"]
+
+
+def _set_up_password(directory: Path) -> list[str]:
+    """Writes a password file there, and makes all clients log in. Returns the options of `ringwise serve`."""
+    (directory / "password").write_text(PASSWORD)
+    login.use(PASSWORD)
+    return [f"--password-file={directory}/password"]
+
+
+def _hash_apart(nodes: list[Node], earlier: Sequence[str]) -> list[Path]:
+    """Restarts the nodes of the earlier version, each with its own hash of the password. Returns their password files."""
+    files = [node.data.with_suffix(".password") for node in nodes]
+    for node, file in zip(nodes, files, strict=True):
+        file.write_text(HASHER.hash(PASSWORD))
+        node.options.append(f"--password-file={file}")  # The last one counts.
+        node.stop()
+        node.start(earlier)
+        servers.until(node.takes_writes, f"{node.name} takes writes")
+    return files
 
 
 def _start_witness(stack: ExitStack, data: Path, earlier: Sequence[str], security: Sequence[str]) -> Node:
@@ -302,15 +352,17 @@ def work(given: argparse.Namespace, failures: list[str]) -> None:
         if given.logs:
             stack.callback(_keep_logs, data, given.logs)
         security = _set_up_tls(directory) if given.tls else []
+        security += _set_up_password(directory) if given.passwords else []
         report.say(f"start {_title(given)} of {RELEASE}")
         nodes = servers.serve(
             stack, data, "--memtable-mb", "1", *security, behind=earlier, count=NODES, processes=given.processes
         )
+        hash_files = _hash_apart(nodes, earlier) if given.passwords == "hashes" else []
         witness = _start_witness(stack, data / "witness", earlier, security)
         for node in (nodes[0], witness):
             releases.set_up(node.port, RELEASE)
             run(node.port, creations(RELEASE, "kept:") + creations(RELEASE, "changed:") + changes(RELEASE, "kept:", 1))
-        upgrade = Upgrade(nodes, witness, given.rate, given.processes)
+        upgrade = Upgrade(nodes, witness, given.rate, given.processes, hash_files)
         stack.callback(upgrade.abandon)
         upgrade.run()
     story = upgrade.story
@@ -326,6 +378,7 @@ def work(given: argparse.Namespace, failures: list[str]) -> None:
 def _title(given: argparse.Namespace) -> str:
     """Returns what is upgraded, such as "5 nodes (--processes 2 --tls)"."""
     options = ([f"--processes {given.processes}"] if given.processes else []) + (["--tls"] if given.tls else [])
+    options += [f"--passwords {given.passwords}"] if given.passwords else []
     return f"{NODES} nodes ({' '.join(options)})" if options else f"{NODES} nodes"
 
 
@@ -342,9 +395,13 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--from", choices=[RELEASE], help="only the last release runs beside this version")
     parser.add_argument("--processes", type=int, default=0, metavar="N", help="each node is a machine of N processes")
     parser.add_argument("--tls", action="store_true", help="clients and peers use TLS")
+    parser.add_argument("--passwords", choices=["same", "hashes"], help="the nodes have one password, or hashes of it")
     parser.add_argument("--rate", type=float, default=RATE, help="operations a second (default %(default)s)")
     parser.add_argument("--logs", type=Path, help="keep the nodes' logs in this directory")
-    return parser.parse_args()
+    given = parser.parse_args()
+    if given.passwords == "hashes" and not given.tls:
+        parser.error("--passwords hashes needs --tls, because nodes without TLS have always needed a common line")
+    return given
 
 
 def main() -> int:
