@@ -3,7 +3,7 @@
 from contextlib import ExitStack
 
 import pytest
-from checks.upgrades.releases import check_out, has_history
+from checks.upgrades.releases import RELEASES, check_out, has_history
 from tests.cluster.conftest import until
 from tests.cluster.secured import Machine, pair
 from tests.cluster.served import attention_in
@@ -13,7 +13,7 @@ from ringwise.runtime.passwords import HASHER
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not has_history(), reason="this clone lacks the earlier releases")]
 
-RELEASE = "f20acbe3"
+RELEASE = RELEASES[-1]
 
 
 @pytest.fixture(scope="module")
