@@ -6,6 +6,7 @@ import signal
 import redis
 from click.testing import CliRunner
 from harness.clients import client_of
+from harness.ports import free_base
 from tests.cluster import served
 from tests.cluster.conftest import until
 from tests.runtime.certificates import directory
@@ -19,11 +20,13 @@ from ringwise.cli.node_options import credentials
 class Machine(served.Machine):
     """Each start says which lines its password files have. `stack` ends it."""
 
-    def __init__(self, stack, cwd, name, *options, tls=True):
+    def __init__(self, stack, cwd, name, *options, tls=True, processes=0):
         files = directory("ours")
         self.authority = files / "ca.pem" if tls else None
         secure = ["--tls-cert", files / "node.pem", "--tls-key", files / "node-key.pem", "--tls-ca", self.authority]
-        super().__init__(cwd, name, "--name", name, "--membership", "local", *options, *(secure if tls else []))
+        identity = ["--processes", processes, "--rack", name] if processes else ["--name", name]
+        options = *identity, "--membership", "local", *options, *(secure if tls else [])
+        super().__init__(cwd, name, *options, port=free_base(1 + processes))
         stack.callback(self.end)
 
     def files(self, password="", admin=""):

@@ -87,3 +87,19 @@ def test_a_restricted_default_user_without_a_password_file_keeps_clients_and_adm
             node.reaches_all("secret")
     until(lambda: n1.format("secret") >= Format.PROVED_PASSWORDS, "the upgrade to end")
     until(lambda: not n1.status("secret")["attention"], "nothing to need attention")
+
+
+def test_the_processes_of_a_machine_prove_the_password_too(stack, tmp_path, old):
+    first, second = HASHER.hash("ours"), HASHER.hash("ours")
+    shared = Machine(stack, tmp_path, "shared", "--replicas", "2", "--expect", "3", processes=2)
+    single = Machine(stack, tmp_path, "single", "--join", shared.seed)
+    for prefix in (old, ()):
+        shared.restart(first, prefix=prefix)
+        shared.wait_for(" ready ", 2)
+        single.restart(second, prefix=prefix)
+        single.reaches_all("ours")
+    assert "the upgrade cannot end" in attention_in(lambda: single.status("ours"), "common to this node and single")
+    shared.reload(f"{first} {second}")
+    until(lambda: single.format("ours") >= Format.PROVED_PASSWORDS, "the upgrade to end")
+    staging = Machine(stack, tmp_path, "staging", "--join", shared.seed, processes=2)
+    assert staging.is_refused("no line in common", "theirs")
