@@ -107,12 +107,16 @@ class ClockVotes:
         if len(machines) < 3:
             return self.of_members(own_ms, limit_ms)
         me = self._topology.me
-        known = [
-            [self.readings[node] for node in nodes if node in self.readings] for nodes in machines if me not in nodes
-        ]
-        # A machine's clock may have been set since one of its processes went down.
-        others = [median_low([each for each in its if self._peers.is_up(each.node)] or its) for its in known if its]
+        others = [reading for nodes in machines if me not in nodes and (reading := self._reading_of(nodes))]
         return Vote.of(Reading(own_ms, 0.0, me), others, len(machines), limit_ms)
+
+    def _reading_of(self, nodes: list[NodeId]) -> Reading | None:
+        """Returns the clock of the machine of these members, always under the name of the first, or None if it is unknown."""
+        known = [self.readings[node] for node in nodes if node in self.readings]
+        running = [
+            each for each in known if self._peers.is_up(each.node)
+        ]  # It may have been set since others went down.
+        return median_low(running or known)._replace(node=nodes[0]) if known else None
 
     def machines(self) -> list[list[NodeId]]:
         """Returns the members of each machine."""
