@@ -10,6 +10,8 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
 #include <sys/uio.h>
 #include <unistd.h>
 
@@ -69,12 +71,13 @@ ssize_t pwrite(int file, const void *data, size_t size, off_t at) {
     return fails(fcntl(file, F_GETFL) & O_DSYNC ? "write-through" : "write", file) ? -1 : REAL(pwrite)(file, data, size, at);
 }
 
-/* A failed write leaves half of its bytes behind. */
+/* A failed write leaves half of its bytes behind. Signal handlers write to sockets, and must get no further than `fstat`. */
 ssize_t write(int file, const void *data, size_t size) {
-    if (!fails("write", file))
-        return REAL(write)(file, data, size);
+    struct stat status;
+    if (fstat(file, &status) || !S_ISREG(status.st_mode) || !fails("write", file))
+        return syscall(SYS_write, file, data, size);
     int error = errno;
-    REAL(write)(file, data, size / 2);
+    syscall(SYS_write, file, data, size / 2);
     errno = error;
     return -1;
 }
