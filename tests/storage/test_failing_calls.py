@@ -22,9 +22,8 @@ KEPT, DELETED = (bytes([0, slot]) + bytes(16) for slot in (1, 2))
 
 @pytest.mark.cluster
 @pytest.mark.skipif(not shutil.which("cc"), reason="needs a C compiler")
-@pytest.mark.parametrize(
-    "moment", [each if each == "compaction" else pytest.param(each, marks=pytest.mark.long) for each in MOMENTS]
-)
+@pytest.mark.long
+@pytest.mark.parametrize("moment", MOMENTS)
 def test_each_call_of_a_moment_may_fail(moment: str) -> None:
     program = [sys.executable, "-m", "checks.durability.failing_calls", "--moments", moment, "--share", "6"]
     done = subprocess.run(program, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
