@@ -28,6 +28,7 @@ from socket import IPPROTO_TCP
 from harness.servers import BenchmarkError
 
 CLONE_NEWUSER, CLONE_NEWNET = 0x10000000, 0x40000000
+ESTABLISHED, CLOSE_WAIT = "01", "08"  # as /proc shows these states of TCP
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000
 
 
@@ -94,6 +95,21 @@ class Network:
             yield
         finally:
             _run(["nft", "-f", "-"], "delete table ip loss")
+
+    @contextmanager
+    def unreachable(self, host: int) -> Iterator[None]:
+        """Makes the host drop all packets without an answer, also those of this process."""
+        address = f"{address_of(host)}/24 dev eth0"
+        _ip([f"addr del {address}"], self.inside(host))
+        try:
+            yield
+        finally:
+            _ip([f"addr add {address}", f"route add default via 10.0.{host}.1"], self.inside(host))
+
+    def connections(self, host: int, *ports: int) -> int:
+        """Returns how many TCP connections to these ports are still open at the host."""
+        rows = [line.split() for line in Path(f"/proc/{self._holders[host]}/net/tcp").read_text().splitlines()[1:]]
+        return sum(int(row[1][-4:], 16) in ports and row[3] in (ESTABLISHED, CLOSE_WAIT) for row in rows)
 
     def move_away(self, host: int, delay_ms: float) -> Detour:
         """From now on, each packet between this host and another one takes so much longer. For one host only.

@@ -25,6 +25,7 @@ RUNS = {
     "bench.cluster_client --clients 3 --requests 30 --pairs 1": "| queues | RedisCluster | # | # (# to #) |",
     "bench.cores --processes 1 --connections 3 --requests 50 --pairs 1 --warm-up 0": "| pop | 1 | # | # |",
     "checks.consistency.multis --only races,kills --size 0.02": "| kills | 3 | # | 0 |",
+    "checks.consistency.frozen_machine --seconds 2": "| # | 8 | 0 | 0 | 8 |",
     "checks.faults.machine_kills --kills 1 --processes 2": "| 1 | 1 | # | 0 | # |",
     "bench.outage --keys 200 --sessions 10 --wait-s 2": "| this | # | # | # |",
     "bench.lone_client src --pairs 1 --requests 5": "| WATCH, GET and EXEC | # | # | # | # |",
@@ -53,6 +54,7 @@ NEEDS = {
     "bench.slow_disk": ["cc"],
     "checks.membership.many_nodes": ["ip"],
     "checks.faults.machine_kills": ["ip"],
+    "checks.consistency.frozen_machine": ["ip"],
     "bench.cores": ["ip"],
 }
 

@@ -29,6 +29,8 @@ SLOW_FROM = 1.2  # while a slow node waits for answers, it runs its timers often
 SLEEP_MS_MAX = 100.0  # between two runs of the timers, so that a node can tell a pause from idleness
 # After a pause, this is enough time to read the answers that wait, and to get those to the frames that were not sent.
 RESUMING_MS = 250.0
+RETRANSMISSION_MS = 500.0  # TCP sends a lost packet again within this time, and doubles it for each further try.
+CLOSE_MS = 100.0  # If no packet is lost, the close of a client follows its data within this time.
 
 
 class TurnClock:
@@ -42,15 +44,18 @@ class TurnClock:
     """
 
     __slots__ = (
+        "_earlier_closes_ms",
         "_gap",
         "_greatest_offset_ms",
         "_majority_offset_ms",
         "_offset_ms",
+        "_pause_began_ms",
         "_peer_slowness",
         "_ran_ms",
         "_resumed_ms",
         "_slept_ms",
         "_was_paused",
+        "closes_until_ms",
         "is_corrected",
         "jump_max_ms",
         "jumped",
@@ -80,6 +85,8 @@ class TurnClock:
         self._resumed_ms = -inf
         self.pause_ended_ms = -inf  # Clients may have given up what they sent before this time (R22).
         self.old_input_until_ms = -inf  # Such requests may arrive until this time.
+        self.closes_until_ms = -inf  # By this time, the closes that clients have sent during the pause have arrived.
+        self._pause_began_ms = self._earlier_closes_ms = -inf
         self.machine_ms = 0  # the time by the machine's clock
         self.jump_max_ms = jump_max_ms
         self.jumped = False  # a jump is being ignored
@@ -168,14 +175,24 @@ class TurnClock:
         """
         self._was_paused = True
 
-    def note_standstill(self, ended_ms: float, old_input_until_ms: float) -> None:
-        """Notes that the process was paused for longer than a request timeout, until `ended_ms`.
+    def note_standstill(self, ended_ms: float, length_ms: float) -> None:
+        """Notes that the process was paused for longer than a request timeout, until `ended_ms` (R22).
 
-        Clients may have given up the requests that they sent during the pause. Such requests can still arrive until
-        `old_input_until_ms`.
+        If its machine was frozen, it has lost the requests and the closes of its clients. TCP doubles its waits, so it sends
+        them again within the length of the pause.
         """
+        self._pause_began_ms = ended_ms - length_ms
         self.pause_ended_ms = ended_ms
-        self.old_input_until_ms = max(self.old_input_until_ms, old_input_until_ms)
+        self._earlier_closes_ms = self.closes_until_ms
+        self.closes_until_ms = max(self.closes_until_ms, ended_ms + length_ms + RETRANSMISSION_MS)
+        self.old_input_until_ms = max(self.old_input_until_ms, self.closes_until_ms + RETRANSMISSION_MS)
+
+    def note_arrival(self, arrived_ms: float) -> None:
+        """Notes that the system has taken a datagram at `arrived_ms`. If that was well within the last pause, only the process
+        has stood still, and no close of a client was lost.
+        """
+        if self._pause_began_ms + 2 * self.sleep_ms_max < arrived_ms < self.pause_ended_ms - CLOSE_MS:
+            self.closes_until_ms = max(self._earlier_closes_ms, self.pause_ended_ms + CLOSE_MS)
 
     @property
     def is_resuming(self) -> bool:

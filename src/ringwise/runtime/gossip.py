@@ -7,9 +7,13 @@ reports errors of earlier sends at odd times.
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import socket
+import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
+from struct import Struct
 
 from ringwise.core.gossip.liveness import Liveness
 from ringwise.core.gossip.packets import DATAGRAM_BYTES_MAX
@@ -20,6 +24,17 @@ from ringwise.runtime.sockets import listening_addresses, socket_address
 from ringwise.runtime.turn import Turn
 
 READS_MAX = 64  # in one event; the other datagrams wait in the socket's buffer, while requests are served
+SIOCGSTAMP = 0x8906  # Linux then tells when the socket's last datagram has arrived.
+_timeval = Struct("ll")
+
+
+def _age_ms(sock: socket.socket) -> float:
+    """Returns how long ago the datagram that was read last has arrived, or 0 if the system does not know."""
+    try:
+        seconds, microseconds = _timeval.unpack(fcntl.ioctl(sock, SIOCGSTAMP, bytes(_timeval.size)))
+    except OSError:
+        return 0.0
+    return float(1000 * (time.time() - seconds) - microseconds / 1000)
 
 
 class GossipSocket:
@@ -63,6 +78,7 @@ class GossipSocket:
         except OSError:
             self.close()
             raise
+        _age_ms(sock)  # From now on, the system notes the times.
         self._loop.add_reader(sock.fileno(), self._read)
 
     def close(self) -> None:
@@ -112,6 +128,7 @@ class GossipSocket:
                 self._handler.refused += 1
                 continue
             self._turn.enter()
+            self._turn.note_arrival(partial(_age_ms, sock))
             try:
                 self._handler.receive(payload, self._turn.began_ms)
             except Exception as error:

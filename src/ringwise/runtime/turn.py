@@ -162,6 +162,12 @@ class Turn:
         if len(self._measurements) < MEASUREMENTS_MAX:
             self._measurements.append((replies, self.began_ms, durations, weight))
 
+    def note_arrival(self, age_ms: Callable[[], float]) -> None:
+        """Tells the node, after a pause, how long ago a datagram has arrived. That shows whether its machine was frozen (R22)."""
+        now = self._node.now
+        if now.now_ms < now.closes_until_ms:
+            now.note_arrival(elapsed_ms() - age_ms())
+
     def call_after_pauses(self, callback: Callable[[], None]) -> None:
         """Registers a callback that runs soon after each time that the process is found to have stood still."""
         self._after_pause.append(callback)

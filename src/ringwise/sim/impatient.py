@@ -31,9 +31,6 @@ SHORT_TIMEOUTS_MS = 300.0, 600.0  # Clients with these timeouts give up sooner t
 LONG_TIMEOUTS_MS = 1_100.0, 2_000.0
 # A client waits for so long after its timeout. Its close has to reach the owner, or the two writes are simply concurrent.
 RECONNECT_MS = 250.0
-CLOSE_LAG_MS = (
-    50.0  # A frozen machine gets the packets that it has lost again: first the data, and so much later the close.
-)
 TRIES_MAX = 6  # of the second write
 LINK_FAULTS = "cut", "mute", "split", "break"
 FAULTS = "long pause", "short pause", "crash", *LINK_FAULTS, "slow disk"
@@ -147,6 +144,7 @@ class ImpatientSimulation(Simulation):
             pause_ms = self._rng.uniform(1.05, 3.0) * timeout_ms
             if after_ms == LEAD_MS:
                 self._frozen = victim
+                victim.is_frozen = True
                 self._thaws_ms = self._scheduler.now_ms + after_ms + pause_ms
             fault = nemesis.pause(victim, pause_ms)
         elif kind == "short pause":
@@ -215,13 +213,16 @@ class ImpatientSimulation(Simulation):
         def give_up() -> None:
             if client.operations[0].ended_ms == 0:
                 close = client.give_up()
-                if is_lost and self._scheduler.now_ms < self._thaws_ms:
-                    self._scheduler.at(self._thaws_ms + CLOSE_LAG_MS, close)
+                if (
+                    machine is self._frozen
+                    and machine.paused
+                    and (left_ms := self._thaws_ms - self._scheduler.now_ms) > 0
+                ):
+                    self._scheduler.after(2 * left_ms, close)  # It is lost, and TCP doubles its waits.
                 else:
                     close()
                 self._scheduler.after(RECONNECT_MS, then)
 
-        is_lost = machine is self._frozen and machine.paused
         client = Pipeline(self.cluster, machine, [(key.name, words, self._level)], then)
         self._scheduler.after(timeout_ms, give_up)
         return client.operations[0]

@@ -153,6 +153,7 @@ class Machine:
         self.up = False
         self.spare = False  # it belongs to no member, and does not start before it is to join
         self.paused = False
+        self.is_frozen = False  # Its next pause is that of the whole machine, which loses packets.
         self._paused_ms = 0.0  # when the pause began
         self._away_ms = 0.0
         self.life = 0  # the number of the present process
@@ -279,8 +280,12 @@ class Machine:
             if self.node is not None:
                 self.node.now.note_pause()
                 now_ms = self.world.scheduler.now_ms
-                if self.node.note_gap(now_ms, now_ms - self._paused_ms) and self._turn_open:
-                    self._tell_time()
+                if self.node.note_gap(now_ms, now_ms - self._paused_ms):
+                    if self._turn_open:
+                        self._tell_time()
+                    if not self.is_frozen:  # Gossip has arrived all the time.
+                        self.node.now.note_arrival((self._paused_ms + now_ms) / 2)
+            self.is_frozen = False
             outputs = self._delayed_outputs
             self._delayed_outputs = []
             inputs = self._delayed_inputs

@@ -1,5 +1,7 @@
 """A write that its client has given up gets no new place in the order, wherever it has waited (R22)."""
 
+from itertools import count
+
 import pytest
 from tests.core.nodes import Cluster
 from tests.server.fake import Connection
@@ -73,15 +75,17 @@ class Scene(Racing):
             node.store.cold.clear()
             self.due.setdefault(node.id, []).append(node.store.loaded)
 
-    def pause(self, node, ms):
+    def pause(self, node, ms, is_frozen=False):
         self.frozen.add(node.id)
         self.wait(ms)
         self.frozen.clear()
         assert node.note_gap(self.now_ms, ms)
         node.now.note_delay(ms)
+        if not is_frozen:
+            node.now.note_arrival(self.now_ms - ms / 2)
 
-    def last_value(self):
-        self.wait(1_500)
+    def last_value(self, after_ms=1_500):
+        self.wait(after_ms)
         return self.client(self.others[1])("RW.AT all GET k")
 
 
@@ -303,6 +307,43 @@ def test_after_a_pause_a_write_that_still_waits_is_refused_only_if_its_client_ha
     scene.load()
     assert (scene.last_value() == "first") == closes, client.replies
     assert str(client.replies[-1]).startswith("-") == closes, client.replies
+
+
+def moments_of(line, through):
+    """Yields a scene and its client at several moments of the write."""
+    for turns in (int(1.7**power) - 1 for power in count(1)):
+        scene = Scene()
+        client = scene.send(getattr(scene, through), line)
+        for _ in range(turns):
+            scene.advance()
+        if len(client.replies) == len(line.split(";")):
+            return
+        yield scene, client
+
+
+@each_write
+@pytest.mark.parametrize("through", ["owner", "node"])
+def test_a_frozen_machine_lets_no_write_hide_a_later_one_before_the_lost_close_has_come(line, through):
+    for scene, client in moments_of(line, through):
+        node = getattr(scene, through)
+        scene.frozen.add(node.id)
+        scene.wait(1_100)
+        assert scene.client(scene.owners[1])("SET k new") == "OK"
+        scene.pause(node, 1_500, is_frozen=True)
+        scene.wait(1_500)
+        client.close(reads=False)
+        assert scene.last_value() == "new", client.replies
+
+
+@each_write
+@pytest.mark.parametrize("through", ["owner", "node"])
+@pytest.mark.parametrize("is_frozen", [False, True], ids=["process", "machine"])
+def test_a_client_that_waits_through_a_pause_is_not_refused_wherever_its_write_was(line, through, is_frozen):
+    for scene, client in moments_of(f"{line}; GET k", through):
+        scene.pause(getattr(scene, through), 1_200, is_frozen)
+        value = scene.last_value(3_000)
+        assert len(client.replies) == len(line.split(";")) + 1 and "TRYAGAIN" not in str(client.replies)
+        assert "UNKNOWN" in str(client.replies) or client.replies[-1] == value != "first", client.replies
 
 
 def test_after_a_pause_a_set_is_not_written_again_above_a_later_one():

@@ -169,7 +169,7 @@ def test_a_client_that_gets_replies_does_not_count_as_waiting():
 def test_after_a_pause_an_exec_without_multi_is_only_an_error():
     site = Site()
     wire = site.open()
-    site.node.now.note_standstill(10, 100)
+    site.node.now.note_standstill(10, 10)
     site.node.now.now_ms = 20
     assert wire("EXEC") == ["-ERR EXEC without MULTI"] and not wire.is_closed
 

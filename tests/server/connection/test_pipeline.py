@@ -175,13 +175,15 @@ def test_after_a_pause_the_first_write_of_an_old_connection_waits_for_its_close(
     site = Site()
     wire = site.open()
     site.node.now.note_standstill(10, 1_000)
+    site.node.now.note_arrival(-500)
     site.node.now.now_ms = 20
     replies = wire(line)
     assert site.begun() == "a"
     assert site.open()("SET new 1") == ["OK"]
     wire.has_closed = closes
-    site.node.pass_time(HOLD_MS)
-    replies += wire.rest()
+    for _ in range(4):
+        site.node.pass_time(HOLD_MS)
+        replies += wire.rest()
     assert len(replies) == len(line.split(";")) and wire.is_closed == closes
     assert str(replies[-1]).startswith("-TRYAGAIN") == closes
     assert closes or wire("SET a 2") == ["OK"], "it waits only once"
@@ -248,11 +250,15 @@ def test_after_a_pause_a_write_behind_an_update_is_not_queued():
     wire = site.open()
     wire("INCR a")
     site.node.now.note_standstill(10, 1_000)
+    site.node.now.note_arrival(-500)
     site.node.now.now_ms = 20
     wire.has_closed = True
     assert wire("INCR a") + wire.rest() == [1]
-    site.node.pass_time(HOLD_MS)
-    assert wire.rest()[0].startswith("-TRYAGAIN") and wire.is_closed and site.begun() == "a"
+    replies = []
+    for _ in range(4):
+        site.node.pass_time(HOLD_MS)
+        replies += wire.rest()
+    assert replies[0].startswith("-TRYAGAIN") and wire.is_closed and site.begun() == "a"
 
 
 def test_the_commands_of_a_transaction_are_queued_while_its_exec_waits_for_earlier_ones():

@@ -32,7 +32,7 @@ from ringwise.core.peers.messages import ForwardedWrite
 from ringwise.core.replication.forwarding import Forwarding
 from ringwise.core.replication.routes import Routes
 from ringwise.core.replication.writes.write import WriteCoordinator
-from ringwise.core.sink import Sink, resume_write
+from ringwise.core.sink import Sink
 from ringwise.core.updates.updates import Updates
 
 
@@ -127,7 +127,7 @@ class EventRoutes(NodeProtocol):
             return
         slot = bucket.slot_of(key)
         blind = write.context is None and not write.tombstone
-        again = partial(resume_write, sink, index, self._write, key, write, level, sink, index, bucket)
+        again = partial(self._shared.abandoned.resume, sink, index, self._write, key, write, level, sink, index, bucket)
         if self._order.held_back and self._order.follows_held(key, bucket, again):
             return
         if not self._is_for_another(key, bucket):
@@ -219,7 +219,16 @@ class EventRoutes(NodeProtocol):
         record = self._store.find(slot, row_key) if is_owner else b""
         announcement = Announcement(self._events, bucket, sink, is_write=True)
         given = key, write, level, sink, index, bucket
-        again = partial(resume_write, sink, index, self._write_here, *given, stamp=stamp, blind=blind, has_waited=True)
+        again = partial(
+            self._shared.abandoned.resume,
+            sink,
+            index,
+            self._write_here,
+            *given,
+            stamp=stamp,
+            blind=blind,
+            has_waited=True,
+        )
         may_wait = self._locked.may_delay_sets and not (has_waited or write.derived)
         if may_wait and self._locked.delays_set(slot, row_key, again):  # R20: its events are those of when it runs.
             return

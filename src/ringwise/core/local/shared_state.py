@@ -17,6 +17,7 @@ from ringwise.core.errors import StampTooFar
 from ringwise.core.fibers import Fibers
 from ringwise.core.hybrid_clock import HybridClock, wall_of
 from ringwise.core.jobs.registry import Jobs
+from ringwise.core.local.abandoned_writes import AbandonedWrites
 from ringwise.core.local.eviction_marks import EvictionMarks
 from ringwise.core.local.expiry_search import ExpirySearch
 from ringwise.core.local.guarded_keys import GuardedKeys
@@ -64,6 +65,7 @@ class SharedState:
         self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.journal)
         self.synced_log = SyncedLog(self.store, self.peers.turn)
         self.eviction_marks = EvictionMarks(self.peers, self.topology, self.store, self.journal, self.clock)
+        self.abandoned = AbandonedWrites(self.peers)
         self.guarded = GuardedKeys()
         self.proposals: Proposals = {}
         self.expiry_search = ExpirySearch(self.store, self.topology, self.peers.timers)

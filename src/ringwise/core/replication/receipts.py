@@ -23,6 +23,7 @@ from ringwise.core.cluster.ring import can_be_tag
 from ringwise.core.consistency import EACH, LOCAL, MAJORITY, RAISED_LOCAL_QUORUM, RAISED_QUORUM, Level
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Busy, Cause, Failure, QuorumNotReached, UnknownOutcome, as_unknown
+from ringwise.core.local.abandoned_writes import AbandonedWrites
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.internal_keys import receipt_key
 from ringwise.core.operations.receipt import StepWithReceipt, decode_receipt, decode_records
@@ -132,7 +133,7 @@ class Receipts(NodeProtocol):
         first = StepWithReceipt.of(key, step, name, bucket.prefix, False)
         without_majority = partial(send, key, step, level, sink, index, bucket) if level.sloppy else None
         later = partial(asks_later, self._shared, bucket.slot_of(key), strict, self._now.now_ms)
-        self.begin(tries := _Forwarded(self, first, sink, forward, without_majority, later))
+        self.begin(tries := _Forwarded(self, self._shared.abandoned, first, sink, forward, without_majority, later))
         forward(first, tries)
         return True
 
@@ -192,6 +193,7 @@ class _Forwarded(Sink):
     """
 
     _receipts: Receipts
+    _abandoned: AbandonedWrites
     _step: StepWithReceipt
     _sink: Sink
     _forward: Callable[[StepWithReceipt, Sink], None]
@@ -204,7 +206,10 @@ class _Forwarded(Sink):
         return not self._only_asks and self._sink.is_abandoned(index)
 
     def _try_again(self, index: int) -> None:
-        self._only_asks |= self._step.is_repeated and self._sink.is_abandoned(index)
+        if self._step.is_repeated and not self._only_asks and self._sink.is_abandoned(index):
+            if self._abandoned.holds(self._sink, partial(self._try_again, index)):
+                return
+            self._only_asks = True
         self._forward(structs.replace(self._step, step=ABANDON) if self._only_asks else self._step, self)
 
     def replied(self, index: int, reply: bytes) -> None:

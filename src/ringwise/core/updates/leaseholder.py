@@ -25,6 +25,7 @@ from ringwise.core.consensus.short_cut import ShortCut
 from ringwise.core.consistency import EVERYWHERE
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.errors import (
+    Abandoned,
     Failure,
     NoMajority,
     NotHere,
@@ -79,7 +80,7 @@ class Leaseholder(NodeProtocol):
         short_cut = ShortCut(shared, proposers)
         self._means = Means(shared, keys, short_cut, FastPath(shared, keys, short_cut), proposers, self._end_attempt)
         self.by_name: dict[bytes, KeyQueue] = {}  # the queues, by the row key of their lease
-        self._deadlines = QueueTimers(shared, self.by_name, keys).deadlines
+        self._deadlines = QueueTimers(shared, self.by_name, keys, self._end_abandoned).deadlines
         # The queues that keep a lease without steps, and since when.
         self._kept: dict[bytes, tuple[KeyQueue, float]] = {}
         self._kept_deadlines = self._timers.watch(self._kept, KEPT_MS, self._check_kept)
@@ -244,6 +245,8 @@ class Leaseholder(NodeProtocol):
             for each in steps:
                 if type(reply := each.outcome) is bytes:  # As in `answer`, whose call takes half a percent of an INCR.
                     each.sink.replied(each.index, reply)
+                elif type(reply) is Abandoned:
+                    self._end_abandoned(queue, each)
                 else:
                     each.answer()
         else:
@@ -255,12 +258,24 @@ class Leaseholder(NodeProtocol):
         else:
             del self.by_name[queue.row_key]
 
+    def _end_abandoned(self, queue: KeyQueue, waiting: Waiting) -> None:
+        """Refuses a step that has not run because it was abandoned, or runs it anew if its client is there after all (R22)."""
+        sink = waiting.sink
+        again = partial(self._run, waiting.key, waiting.step, waiting.asked, sink, waiting.index, queue.bucket)
+        abandoned = self._shared.abandoned
+        if not abandoned.holds(sink, partial(abandoned.resume, sink, waiting.index, again)):
+            sink.failed(waiting.index, Abandoned())
+
     def _fail(self, queue: KeyQueue, steps: list[Waiting], ending: Ending, failure: Failure) -> None:
         """Handles the steps of an attempt that has failed. Usually each step gets the failure as its answer.
 
         If the outcome of the write is unknown, an `Inquiry` first tries to find out whether the write has taken effect. If
         this node's record is too far behind, the steps of this node's own clients are forwarded to another owner.
         """
+        for each in steps:
+            if type(each.outcome) is Abandoned:
+                self._end_abandoned(queue, each)
+        steps = [each for each in steps if type(each.outcome) is not Abandoned]
         if queue.lease.level.synced and type(failure) in (QuorumNotReached, ReadNotAnswered):
             assert isinstance(failure, QuorumNotReached)
             failure = NoMajority(failure.needed, failure.acknowledged)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import takewhile
 from math import inf
 
-from ringwise.core.consensus.key_queue import KeyQueue
+from ringwise.core.consensus.key_queue import KeyQueue, Waiting
 from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.data.record import CHECKSUM
-from ringwise.core.errors import Abandoned, Busy, NoMajority, QuorumNotReached
+from ringwise.core.errors import Busy, NoMajority, QuorumNotReached
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.replication.forwarding import DEADLINE_TIMEOUTS
 
@@ -25,8 +26,16 @@ class QueueTimers(NodeProtocol):
     MULTI or a script. Each *queue* has the steps that wait for the lease of one key, or of one group of keys.
     """
 
-    def __init__(self, shared: SharedState, queues: dict[bytes, KeyQueue], keys: LeasedKeys) -> None:
+    def __init__(
+        self,
+        shared: SharedState,
+        queues: dict[bytes, KeyQueue],
+        keys: LeasedKeys,
+        refuse: Callable[[KeyQueue, Waiting], None],
+    ) -> None:
+        """`refuse` takes a step that has left its queue because it is abandoned."""
         super().__init__(shared)
+        self._refuse = refuse
         self._keys = keys
         self._renewal_ms = RENEWAL_SHARE * self._config.request_timeout_ms
         self._progress_ms = PROGRESS_SHARE * self._config.request_timeout_ms
@@ -90,4 +99,4 @@ class QueueTimers(NodeProtocol):
         abandoned = [each for each in queue.waiting if each.is_abandoned()]
         queue.drop(abandoned)
         for each in abandoned:
-            each.sink.failed(each.index, Abandoned())
+            self._refuse(queue, each)

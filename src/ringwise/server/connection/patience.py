@@ -127,7 +127,12 @@ class Patience:
 
         `expects_reply` says that the reply to an earlier command is still to be sent, and can test the client.
         """
+        now = self._now
         if self._may_be_old():
+            # The close of a request that was there at the end of the pause may have been lost without it.
+            was_there = self.fresh_until_ms - FRESH_MS < now.pause_ended_ms + HOLD_MS
+            if was_there and now.now_ms + HOLD_MS < now.closes_until_ms:
+                return HOLD_MS / 2
             self._seen_open_ms = self._now.now_ms
             self._hold(SHUT)
         self._end_hold()
@@ -179,12 +184,14 @@ class Patience:
     # Writes that have begun.
 
     def has_given_up(self, began_ms: float) -> bool:
-        """Returns whether the client has given up a write that began at `began_ms`.
+        """Returns whether the client has given up, or may turn out to have given up, a write that began at `began_ms`.
 
         The answer does not bind the connection's later writes, because this write may be running already, and succeed.
         """
         # hot path
         now = self._now
+        if began_ms < now.pause_ended_ms and now.now_ms < now.closes_until_ms:
+            return True  # Its close may be under way, so the write is held (core/local/abandoned_writes.py).
         if self.is_waiting:
             self._end_hold()
         has_waited = (

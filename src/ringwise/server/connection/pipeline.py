@@ -371,6 +371,10 @@ class Pipeline:
 
         If that write is the first request, it waits until the node can tell. The connection ends if the client has left.
         """
+        batches = self._replies.batches
+        if batches and batches[0].began_ms < self._client.now.pause_ended_ms and None in batches[0].replies:
+            self._backlog.put_back(requests)  # They could overtake a write from before the pause, which the node holds.
+            return []
         if not self._patience.is_in_doubt():
             return requests
         count = next((at for at, line in enumerate(requests) if self._may_write(line)), len(requests))

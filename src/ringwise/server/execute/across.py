@@ -179,8 +179,11 @@ def run_across(view: PlanView, step: Lines) -> Result:
         batch = batches.enter(member, size, kind, names, likeness)
         if batch.members[0] is member:
             _Transaction(batch).run()
-        if member.result.get() is not None:
-            break
+        try:
+            if member.result.get() is not None:
+                break
+        except Abandoned:
+            view.check_not_abandoned()
         member.result = Future()  # Its batch was refused.
         likeness = None
         view.node.transactions.repeated += 1

@@ -49,7 +49,7 @@ class ShadowedWrites(NodeProtocol):
         super().__init__(shared)
         self._batches = batches
         self._linearizable = linearizable
-        self._loading = 0  # SETs that wait for their record, or for updates
+        self._loading = 0  # SETs that wait for their record, for updates, or for the close of their client
         # Ended writes that a greater stamp can hide, in two generations.
         self._ended: dict[WriteId, IssuedWrite] = {}
         self._ended_before: dict[WriteId, IssuedWrite] = {}
@@ -178,6 +178,10 @@ class ShadowedWrites(NodeProtocol):
             version = replacement
             is_abandoned = issued is not None and issued.is_abandoned()
             context = versions.context_with_version(context, version, local_record)
+        if is_abandoned and self._shared.abandoned.holds(sink, partial(self._loaded, batch, position)):
+            self._loading += 1
+            self.remember(batch, [position])
+            return
         if is_abandoned:
             self._fail(batch, position, Failure("another write hides it, and may have come later"))
             return

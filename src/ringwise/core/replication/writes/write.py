@@ -54,7 +54,7 @@ from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.replication.routes import ByConsensus
 from ringwise.core.replication.writes.batch import WriteBatch, WriteBatches
 from ringwise.core.replication.writes.quorum import WriteQuorum
-from ringwise.core.sink import Sink, resume_write
+from ringwise.core.sink import Sink
 
 
 class Put(Protocol):
@@ -181,7 +181,9 @@ class WriteCoordinator(NodeProtocol):
         self, key: bytes, value: bytes, level: Level, sink: Sink, index: int, *rest: object
     ) -> Callable[[], None]:
         """Returns a function that begins the SET again after a wait, unless its client has given up by then."""
-        return partial(resume_write, sink, index, self.put, key, value, level, sink, index, *rest, has_waited=True)
+        return partial(
+            self._shared.abandoned.resume, sink, index, self.put, key, value, level, sink, index, *rest, has_waited=True
+        )
 
     def write(
         self,
@@ -210,7 +212,9 @@ class WriteCoordinator(NodeProtocol):
         row_key = bucket.row_key(key)
         blind = blind or (write.context is None and not write.tombstone)
         given = key, write, level, sink, index, bucket
-        again = partial(resume_write, sink, index, self.write, *given, stamp=stamp, blind=blind, has_waited=True)
+        again = partial(
+            self._shared.abandoned.resume, sink, index, self.write, *given, stamp=stamp, blind=blind, has_waited=True
+        )
         may_wait_for_lock = self._locked.may_delay_sets and not (has_waited or write.derived)
         if may_wait_for_lock and self._locked.delays_set(slot, row_key, again):
             return
