@@ -72,8 +72,9 @@ def test_a_key_that_is_no_utf_8_is_asked_for_as_it_is() -> None:
 
     def refuse() -> None:
         with listener, listener.accept()[0] as connection:
-            asked.extend(RequestParser().feed(connection.recv(1000)))
-            connection.sendall(b"%1\r\n+x\r\n+y\r\n-ERR not here\r\n")
+            for reply in b"%1\r\n+x\r\n+y\r\n", b"-ERR not here\r\n":
+                asked.extend(RequestParser().feed(connection.recv(1000)))
+                connection.sendall(reply)
 
     threading.Thread(target=refuse, daemon=True).start()
     assert run("get", b"caf\xe9", "--port", str(listener.getsockname()[1])) == (1, "ringwise: ERR not here")
