@@ -30,6 +30,7 @@ SLEEP_MS_MAX = 100.0  # between two runs of the timers, so that a node can tell 
 # After a pause, this is enough time to read the answers that wait, and to get those to the frames that were not sent.
 RESUMING_MS = 250.0
 RETRANSMISSION_MS = 500.0  # TCP sends a lost packet again within this time, and doubles it for each further try.
+RETRANSMISSION_MS_MAX = 120_000.0  # It never waits for longer between two tries.
 CLOSE_MS = 100.0  # If no packet is lost, the close of a client follows its data within this time.
 
 
@@ -183,8 +184,9 @@ class TurnClock:
         """
         self._pause_began_ms = ended_ms - length_ms
         self.pause_ended_ms = ended_ms
+        resent_ms = min(length_ms + RETRANSMISSION_MS, RETRANSMISSION_MS_MAX)
         self._earlier_closes_ms = self.closes_until_ms
-        self.closes_until_ms = max(self.closes_until_ms, ended_ms + length_ms + RETRANSMISSION_MS)
+        self.closes_until_ms = max(self.closes_until_ms, ended_ms + resent_ms)
         self.old_input_until_ms = max(self.old_input_until_ms, self.closes_until_ms + RETRANSMISSION_MS)
 
     def note_arrival(self, arrived_ms: float) -> None:

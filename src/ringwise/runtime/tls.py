@@ -141,6 +141,8 @@ class _Contexts:
         """
         self.clients = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.clients.sslsocket_class = TlsSocket
+        # Otherwise OpenSSL 3 sends no replies to a client that has shut its sending side.
+        self.clients.options |= getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)
         self._accepting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._accepting.verify_mode = ssl.CERT_REQUIRED
         self._dialling = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

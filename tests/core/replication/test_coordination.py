@@ -85,7 +85,9 @@ def test_a_node_that_is_no_owner_does_not_forward_again() -> None:
     other = next(node for node in cluster.nodes if node is not outsider and node not in owners)
     operation = messages.ForwardedWrite(b"k", b"quorum", outsider.clock.last + 1, SEEN_NOTHING, False)
     back = cluster.back[outsider.id, other.id]
-    other.receive(back, messages.Forward(77, other.topology.epoch, [operation], other.wall_ms, other.clock.last, 1))
+    other.receive(
+        back, messages.Forward(77, other.topology.epoch, [operation], other.wall_ms, other.clock.last, 1, wait_ms=1_000)
+    )
     other.end_turn()
     (answer,) = [messages.decode(memoryview(frame)[8:]) for frame in back.wire]
     assert isinstance(answer, messages.ForwardReply) and answer.outcomes[0].code == "TOOLATE"

@@ -346,6 +346,48 @@ def test_a_client_that_waits_through_a_pause_is_not_refused_wherever_its_write_w
         assert "UNKNOWN" in str(client.replies) or client.replies[-1] == value != "first", client.replies
 
 
+@pytest.mark.parametrize("through", ["owner", "node"])
+@pytest.mark.parametrize("is_frozen", [False, True], ids=["process", "machine"])
+def test_a_read_stays_behind_the_held_write_of_its_pipeline(through, is_frozen):
+    scene = Scene()
+    node = getattr(scene, through)
+    scene.unload()
+    scene.send(node, "GET k")
+    scene.wait(10)
+    client = scene.send(node, "SET k 1; SET k 2; GET k")
+    scene.wait(10)
+    if through == "node":
+        scene.load()
+    scene.pause(node, 1_200, is_frozen)
+    scene.load()
+    assert scene.last_value(3_000) == "2" and client.replies == ["OK", "OK", "2"]
+
+
+def test_the_writes_of_one_key_that_a_paused_owner_has_refused_are_sent_again_in_their_order():
+    scene = Scene()
+    scene.unload()
+    client = scene.send(scene.node, "SET k 1; SET k 2")
+    scene.wait(20)
+    scene.pause(scene.owner, 1_010)
+    scene.load()
+    assert scene.last_value() == "2" and client.replies == ["OK", "OK"]
+
+
+def test_a_queued_write_waits_for_no_reply_that_is_behind_it():
+    scene = Scene()
+    scene.unload(b"cold", scene.nodes)
+    client = scene.send(scene.owner, "CLIENT REPLY SKIP; SET cold 1; DEL k; RENAME a b")
+    scene.wait(300)
+    client.close()
+    scene.load()
+    scene.until(lambda: len(client.replies) == 2)
+
+
+def test_no_write_is_held_for_longer_than_tcp_waits():
+    node = Cluster(3).nodes[0]
+    assert node.note_gap(0, 8 * 3_600_000) and node.now.closes_until_ms == 120_000
+
+
 def test_after_a_pause_a_set_is_not_written_again_above_a_later_one():
     scene = Scene()
     others = scene.owners[1:]

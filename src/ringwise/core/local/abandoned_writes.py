@@ -26,6 +26,7 @@ class AbandonedWrites:
     def __init__(self, peers: Peers) -> None:
         self._now = peers.now
         self._held: list[Work] = []
+        self._lines: set[bytes] = set()  # An operation that had waited under one of these names is held.
         self._timer = peers.timers.add(self._release)
 
     def resume(self, sink: Sink, index: int, write: Callable[..., None], /, *given: object, **named: object) -> None:
@@ -46,12 +47,25 @@ class AbandonedWrites:
         self._timer.after(CHECK_MS)
         return True
 
+    def in_line(self, name: bytes, go_on: Work) -> None:
+        """Lets the next of the operations go on that have waited under `name`, such as a key. If an earlier one of them is
+        held, this one waits behind it (B1).
+        """
+        if name in self._lines:
+            self._held.append(go_on)
+            return
+        count = len(self._held)
+        go_on()
+        if len(self._held) > count:
+            self._lines.add(name)
+
     def _release(self) -> float:
         now = self._now
         if self._held and now.now_ms < now.closes_until_ms:
             return min(now.closes_until_ms, now.now_ms + CHECK_MS)
         held = self._held
         self._held = []
+        self._lines.clear()
         for again in held:
             again()
         return inf

@@ -70,7 +70,10 @@ class RecordLoader:
         conditions: Conditions,
         rng: random.Random,
         journal: Journal,
+        in_line: Callable[[bytes, Callable[[], None]], None],
     ) -> None:
+        """`in_line` lets an operation on a row key go on, in the order of that key (abandoned_writes.py)."""
+        self._in_line = in_line
         self._store = store
         self._dots = dots
         self._config = config
@@ -116,7 +119,7 @@ class RecordLoader:
 
         def loaded() -> None:
             if self._store.find(slot, row_key) is not None:
-                succeed()
+                self._in_line(row_key, succeed)
             else:
                 self._fetch(slot, row_key, (succeed, fail))
 

@@ -62,10 +62,12 @@ class SharedState:
         self.buckets = BucketCatalog(self.topology)
         self.now = self.peers.now
         self.journal = Journal(self.store, self.peers.turn)
-        self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.journal)
+        self.abandoned = AbandonedWrites(self.peers)
+        self.loader = RecordLoader(
+            self.store, self.dots, self.config, self.conditions, self.rng, self.journal, self.abandoned.in_line
+        )
         self.synced_log = SyncedLog(self.store, self.peers.turn)
         self.eviction_marks = EvictionMarks(self.peers, self.topology, self.store, self.journal, self.clock)
-        self.abandoned = AbandonedWrites(self.peers)
         self.guarded = GuardedKeys()
         self.proposals: Proposals = {}
         self.expiry_search = ExpirySearch(self.store, self.topology, self.peers.timers)

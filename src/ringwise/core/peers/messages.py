@@ -233,7 +233,7 @@ class Forward(_Request, frozen=True, tag=6):
     stamp: int = 0  # the sender's greatest stamp then (V8)
     round: int = 1  # rises when the receiver has refused one as LATE
     is_resent: bool = False  # it was sent in an earlier round, too
-    wait_ms: int = 0  # The sender waits for at least so long after `wall_ms`. A node of 0.8.0 does not say (T6).
+    wait_ms: int = 0  # The sender waits for at least so long after `wall_ms`.
     abandoned: list[int] = []  # The clients of the operations at these positions may have given up (R22).
 
 

@@ -262,9 +262,10 @@ class Leaseholder(NodeProtocol):
         """Refuses a step that has not run because it was abandoned, or runs it anew if its client is there after all (R22)."""
         sink = waiting.sink
         again = partial(self._run, waiting.key, waiting.step, waiting.asked, sink, waiting.index, queue.bucket)
-        abandoned = self._shared.abandoned
-        if not abandoned.holds(sink, partial(abandoned.resume, sink, waiting.index, again)):
+        if sink.is_forwarded():  # Its sender knows the order of the steps.
             sink.failed(waiting.index, Abandoned())
+        else:
+            self._shared.abandoned.resume(sink, waiting.index, again)
 
     def _fail(self, queue: KeyQueue, steps: list[Waiting], ending: Ending, failure: Failure) -> None:
         """Handles the steps of an attempt that has failed. Usually each step gets the failure as its answer.

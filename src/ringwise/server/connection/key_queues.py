@@ -73,6 +73,11 @@ class KeyQueues(dict[bytes, deque[QueuedWrite]]):
             while queue and self._may_start(queue[0], updating):
                 self._start(client, table, queue)
 
+    def waits_in(self, batch: object, index: int, updating: set[bytes]) -> bool:
+        """Returns whether this reply slot belongs to a queued write that has not begun."""
+        firsts = (queue[0] for key, queue in self.items() if key not in updating)
+        return any(each.batch is batch and each.index == index for each in firsts)
+
     def _may_start(self, write: QueuedWrite, updating: set[bytes]) -> bool:
         return write.is_due and updating.isdisjoint(write.keys) and all(self[key][0] is write for key in write.keys)
 

@@ -395,7 +395,9 @@ class Pipeline:
             self._held.discard(go_on)
             self._client.transport.later(go_on)
 
-        delay_ms = self._patience.delay_ms(expects_reply=bool(self._updating) or self._replies.is_dirty)
+        replies = self._replies
+        is_running = bool(self._updating) and not self.queued.waits_in(*replies.first_unanswered(), self._updating)
+        delay_ms = self._patience.delay_ms(expects_reply=is_running or replies.is_dirty)
         if delay_ms and go_on not in self._held:
             self._held.add(go_on)
             self._client.node.after(delay_ms, end)

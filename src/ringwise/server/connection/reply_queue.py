@@ -229,7 +229,7 @@ class ReplyQueue:
         """Calls `answer` as soon as all commands before slot `index` of `batch` are answered, or the connection ends.
         `answer` has to fill that slot.
         """
-        if batch in self.batches and self._first_unanswered() != (batch, index):
+        if batch in self.batches and self.first_unanswered() != (batch, index):
             self._deferred[batch, index] = answer
         else:
             answer()
@@ -274,15 +274,15 @@ class ReplyQueue:
 
         pieces(write)
 
-    def _first_unanswered(self) -> tuple[object, int]:
+    def first_unanswered(self) -> tuple[object, int]:
         return next(((each, each.replies.index(None)) for each in self.batches if None in each.replies), (None, 0))
 
     def _run_deferred(self) -> None:
-        while answer := self._deferred.pop(self._first_unanswered(), None):
+        while answer := self._deferred.pop(self.first_unanswered(), None):
             answer()
         if self._transport.is_congested or self.is_dirty:
             return
-        if answer := self._large.pop(self._first_unanswered(), None):
+        if answer := self._large.pop(self.first_unanswered(), None):
             answer()
 
     # The end of a turn, and of the connection.
