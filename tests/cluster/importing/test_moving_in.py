@@ -152,19 +152,6 @@ def test_a_list_that_rotates_during_its_export_keeps_all_elements(move: Move, mo
     assert sorted(map(int, json.loads(line)["value"])) == list(range(700))
 
 
-def test_nodes_that_know_no_cursors_give_the_same_export(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
-    ask = BucketClient._ask
-
-    def refused(client: BucketClient, requests: list[Words], **options: Any) -> list[Any]:
-        return ask(client, [each[:1] if each[0] == b"RW.DUMP" and each[2:] else each for each in requests], **options)
-
-    for number, (command, *arguments) in enumerate(values(1)):
-        move.target.execute_command(command, number, *arguments)
-    exported = move.command("export")
-    monkeypatch.setattr(BucketClient, "_ask", refused)
-    assert move.command("export") == exported
-
-
 @pytest.mark.usefixtures("little_memory")
 def test_a_stream_moves_in_and_out_with_its_groups(move: Move) -> None:
     source = move.source

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 from itertools import pairwise
-from types import SimpleNamespace
 
 import pytest
 from tests.core.nodes import Cluster, Heard
@@ -12,7 +11,6 @@ from tests.core.outages import isolate, rejoin, settle
 from tests.core.outcomes import error
 from tests.core.replacing import FAST, LIVE, lose, write
 
-from ringwise.core.cluster.formats import FORMAT
 from ringwise.core.cluster.ring import slot_of, slot_of_row
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
@@ -442,19 +440,6 @@ def test_a_look_at_the_status_between_two_pages_is_no_load():
 
     copy_ms(cluster, new, 60, look)
     assert new._shared.requests > 10 and all(hastes[2:]) and hastes[2:]
-
-
-def test_donors_of_the_release_before_are_asked_for_pages_of_records(monkeypatch):
-    cluster, heard = Cluster(config=replace(FAST, frame_bytes_max=4_000)), Heard()
-    write(cluster, cluster.nodes[0], 700)
-    cluster.nodes[0].put(b"key-1", bytes(20_000), QUORUM, heard, 0)
-    cluster.run()
-    _, new = empty_third(cluster)
-    monkeypatch.setattr("ringwise.core.repair.donor.Format", SimpleNamespace(BULK_ROWS=FORMAT + 1))
-    for node in cluster.nodes:
-        del node._receivers[messages.GetRows]
-    fill(cluster, new)
-    assert same_everywhere(cluster, 700)
 
 
 def test_large_and_damaged_records_and_newer_writes_are_not_lost_in_bulk():

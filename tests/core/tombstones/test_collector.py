@@ -243,6 +243,8 @@ def test_a_member_that_comes_back_with_a_slower_clock_gets_the_time() -> None:
     first = first_of(cluster)
     back = next(node for node in cluster.nodes if node is not first)
     cluster.wall_ms -= 5_000  # of all, but only the others remember the time before
+    for _ in range(3):  # They find out that all clocks were set.
+        cluster.pass_time(10)
     back.clock.last = 0
     for node in cluster.nodes:
         node.begin(cluster.wall_ms, cluster.now_ms)
