@@ -135,7 +135,8 @@ class PeerTrust:
         is_rolling = self.has_tls and not self._topology.allows(Format.PROVED_PASSWORDS)
         self._node.conditions.set(
             "peer_port_open",
-            "the default user is restricted, but members prove no password, so the peer port is open, and no node may join",
+            "the default user is restricted, but members prove no password, so the peer port is open, and no node may join"
+            + ", nor can the upgrade end" * is_rolling,
             f"{'restart the nodes one by one' if is_rolling else 'stop all nodes, and start them'} with one "
             "--password-file, or with one --admin-password-file if clients connect without a password",
         )

@@ -79,7 +79,8 @@ class EvictionMarks:
     def tell(self, link: Link) -> None:
         """Sends the marks over a link, unless it has carried them already."""
         if self._known and self._told.get(link.peer) is not link:
-            self._told[link.peer] = link
+            if link.ready():  # Otherwise the frame may be dropped.
+                self._told[link.peer] = link
             if marks := {prefix: mark for prefix, mark in self._marks.items() if mark}:
                 self._peers.post(link, encode(EvictedUpto(self._topology.epoch, marks)))
 

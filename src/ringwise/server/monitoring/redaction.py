@@ -33,7 +33,7 @@ _PLAIN_SETTING = re.compile(
 )
 _SETTING = re.compile(rb"[a-z.-]{1,64}", re.IGNORECASE)
 _NAMES_IN_FILE = re.compile(rb"^[ \t]*user[ \t]+(\S+)", re.IGNORECASE | re.MULTILINE)
-_CALLED = re.compile(rb"""redis\.p?call\s*\(\s*["']([\w.]+)["']""")
+_CALLED = re.compile(rb"""(?:redis|server)\.p?call\s*\(\s*["']([\w.]+)["']""")
 
 
 def without_secrets(table: CommandTable, line: Request) -> Request:

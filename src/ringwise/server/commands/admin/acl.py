@@ -157,7 +157,8 @@ def check_peer_port(call: Call, document: Document, changed: Document | None) ->
     if restricts_default(changed) and not restricts_default(document) and not call.client.clients.guards_peer_port():
         raise ChangeRefused(
             "the default user cannot be restricted while any node may join without a password and read all keys: "
-            "first start all nodes with one --password-file or --admin-password-file (docs/operate/security.md)"
+            "first start all nodes with one --password-file or --admin-password-file. With TLS, all members "
+            "also have to be up and upgraded (docs/operate/security.md)"
         )
 
 
