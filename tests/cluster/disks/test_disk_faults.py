@@ -468,7 +468,7 @@ def test_a_file_of_another_user(n3: Node, pattern: str) -> None:
 
 
 def test_a_second_process_is_refused_even_if_the_lock_file_is_deleted(n1: Node, tmp_path: Path) -> None:
-    second = Node(tmp_path, "n1")
+    second = Node(tmp_path, "n1", "--join", f"127.0.0.1:{n1.port + 2000}")  # Otherwise its new address is refused.
     second.data = n1.data
     try:
         (n1.data / "lock").unlink()

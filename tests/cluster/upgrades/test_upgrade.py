@@ -329,10 +329,10 @@ def test_a_backup_of_the_version_before_is_restored(release, backup, tmp_path):
 @pytest.mark.parametrize("release", RELEASES[RELEASES.index(EIGHTH) :])
 def test_an_incremental_backup_of_the_version_before_is_restored(release, tmp_path):
     saved = unpack(release, tmp_path)["saved"]
-    place = f"s3://vault/{fixtures.INCREMENTAL}"
+    place = f"s3://vault/{release}/{fixtures.INCREMENTAL}"
     with mock_s3() as s3, running(tmp_path, 1) as cluster:
         for file in filter(Path.is_file, (tmp_path / fixtures.INCREMENTAL).rglob("*")):
-            s3.put_object(Bucket="vault", Key=str(file.relative_to(tmp_path)), Body=file.read_bytes())
+            s3.put_object(Bucket="vault", Key=f"{release}/{file.relative_to(tmp_path)}", Body=file.read_bytes())
         first, second = json.loads(ringwise("backups", place, "--json"))["backups"]
         assert first["state"] == second["state"] == "complete"
         assert first["name"].encode() in (tmp_path / fixtures.INCREMENTAL / f"{second['name']}.files").read_bytes()
