@@ -74,8 +74,9 @@ def test_a_node_with_an_empty_disk_is_filled_and_its_old_directory_is_fenced(clu
     ports = [
         f"--{name}port={base + at}" for name, at in (("", 0), ("http-", 1000), ("peer-", 2000), ("cluster-", 3000))
     ]
+    seed = f"127.0.0.1:{cluster.ports[asked] + 2000}"
     returned = subprocess.run(
-        [RINGWISE, "serve", "--name", f"n{victim}", "--data-dir", str(old), *ports],
+        [RINGWISE, "serve", "--name", f"n{victim}", "--data-dir", str(old), *ports, f"--join={seed}"],
         capture_output=True,
         text=True,
         timeout=PATIENCE_S,
