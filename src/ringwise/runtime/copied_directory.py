@@ -37,9 +37,8 @@ def check_move(whole: Path, addresses: Mapping[Path, tuple[str, int]]) -> None:
         others = [address for name, address in recorded.items() if name not in names]
         address = addresses[directory]
         if others and recorded.get(summary.name, address) != address:
-            OsDisk(
-                directory, read_only=True
-            ).close()  # It raises the better error if the member runs on this very directory.
+            # This raises the better error if the member runs on this very directory.
+            OsDisk(directory, read_only=True).close()
             raise StartError(
                 f"{whole} has the data of {summary.name} at {address_text(recorded[summary.name])}, which would now start at "
                 f"{address_text(address)}. If it has moved, name a node of its cluster, as in --join {address_text(others[0])}; "

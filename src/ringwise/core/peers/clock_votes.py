@@ -113,9 +113,8 @@ class ClockVotes:
     def _reading_of(self, nodes: list[NodeId]) -> Reading | None:
         """Returns the clock of the machine of these members, always under the name of the first, or None if it is unknown."""
         known = [self.readings[node] for node in nodes if node in self.readings]
-        running = [
-            each for each in known if self._peers.is_up(each.node)
-        ]  # It may have been set since others went down.
+        # The clock may have been set since other processes went down.
+        running = [each for each in known if self._peers.is_up(each.node)]
         return median_low(running or known)._replace(node=nodes[0]) if known else None
 
     def machines(self) -> list[list[NodeId]]:

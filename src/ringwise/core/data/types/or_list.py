@@ -44,9 +44,8 @@ _BEFORE_ELEMENT = _HEAD[-1:]
 _ELEMENT_AT = len(_HEAD)
 _PATH = slice(len(_LENGTH), len(_LENGTH) + _PATH_BYTES)  # of the value of an entry
 _STEPS = 256  # an insertion takes one of so many parts of the room
-RETURNED = (
-    _MIDDLE.to_bytes(_PATH_BYTES) + b"\1"
-)  # A merge puts this before a position, to place it before the stored ones.
+# A merge puts this before a position, to place it before the stored ones.
+RETURNED = _MIDDLE.to_bytes(_PATH_BYTES) + b"\1"
 STORED = _MIDDLE.to_bytes(_PATH_BYTES) + b"\2"
 STORED_END = _MIDDLE.to_bytes(_PATH_BYTES) + b"\3"
 _STORED_STAMP = slice(len(STORED), len(STORED) + 8)
