@@ -218,7 +218,8 @@ class MixedSimulation(Simulation):
         def left() -> list[str]:
             waiting = [f"{each} has no reply" for each in self.history.operations if each.outcome == "open"]
             backup = ["no backup succeeds"] if self._backups and not self._backups.backup else []
-            return waiting or backup or unsettled(cluster)
+            voters = [each for each in cluster.members if each.node is not None and each.node.paxos.has_undecided]
+            return waiting or backup or [f"{each.name} has an open vote" for each in voters] or unsettled(cluster)
 
         if not scheduler.run_until(lambda: not left(), SETTLE_TIMEOUT_MS, READ_PAUSE_MS):
             self.violations.append(Violation("changed", b"", "; ".join(left())))

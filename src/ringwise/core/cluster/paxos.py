@@ -347,6 +347,11 @@ class Paxos:
         """Returns whether this voter may vote for the ballot, because it has promised no higher ballot."""
         return self._promised is None or ballot >= self._promised
 
+    @property
+    def has_undecided(self) -> bool:
+        """Returns whether this voter has accepted a document of which it does not know yet whether it is chosen."""
+        return self._accepted is not None
+
     def _finish_abandoned(self, now_ms: float) -> None:
         """Proposes the document that this voter has accepted once more, if no decision has arrived for a long time.
 
