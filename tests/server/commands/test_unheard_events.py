@@ -5,8 +5,9 @@ import re
 import pytest
 from tests.server.fake import Connection
 from tests.server.key_events import rest
-from tests.server.racing import Racing, encoded, parsed, says
+from tests.server.racing import Racing, encoded, parsed, says, script
 
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.events import audience
 from ringwise.core.pubsub.subscriptions import Subscriptions
 
@@ -119,3 +120,18 @@ def test_it_follows_a_set_that_waits_for_the_disk_while_events_begin(cluster):
     due.append(node.store.loaded)
     cluster.until(lambda: not connection.session.busy())
     assert parsed(connection.output) == ["OK", 1, 2, 6]
+
+
+@pytest.mark.found_a_bug  # seed 10200188 of --mixed
+def test_a_step_that_waits_for_the_disk_has_its_event_behind_the_set_that_it_finds(cluster):
+    line = script("redis.call('GET', '{k}a') return redis.call('APPEND', '{k}b', 'x')", "{k}a")
+    node = cluster.by_id[cluster.nodes[0].topology.serving[slot_of(b"k")][0]]
+    listener = listen(cluster, "__keyevent@0__:*")
+    rest(cluster, 100)
+    node.store.cold.add(node.bucket.row_key(b"{k}b"))
+    clients = [cluster.client(node).start(says(each)) for each in ("SET {k}b 1", line)]
+    rest(cluster, 100)
+    cluster.due[node.id].append(node.store.loaded)
+    assert [each.reply for each in cluster.finish(clients)] == ["OK", 2]
+    rest(cluster, 100)
+    assert re.findall(rb"__:(\w+)", listener.output) == [b"set", b"append"]

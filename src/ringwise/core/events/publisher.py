@@ -3,7 +3,7 @@
     a change runs ─▶ its announcement goes to the end of the queue ─▶ acknowledged ─▶ published at the end of the turn,
                                                                    └▶ failed: dropped    unless an earlier one has one of its keys
 
-A step may run several times. Only its last run counts, and has the place in the queue.
+A step may run several times. Only its last run counts, and takes its place in the queue when it has found its keys.
 
 MOVE writes its target before it deletes its source, but Redis tells of the source first. So `move_to` waits for `move_from`.
 """
@@ -88,6 +88,8 @@ class Announcement(Sink):
             self._publisher.enqueue(self)
 
     def add(self, key: bytes, events: Iterable[Event]) -> None:
+        if key not in self._found and self in self._publisher.queue:  # It may have waited for the key's record.
+            self._publisher.enqueue(self)
         self._found.add(key)
         self.events += [(key, event) for event in events]
 
@@ -152,7 +154,7 @@ class KeyEvents(NodeProtocol):
         self._publish = broker.publish
         self._receivers = broker.receivers
         self._reads = reads
-        self._queue: dict[Announcement, None] = {}
+        self.queue: dict[Announcement, None] = {}
         self._is_due = False  # something in the queue may be ready
         self._is_leaving = False
         self._move_ms = inf  # until when the first `move_to` waits
@@ -181,7 +183,7 @@ class KeyEvents(NodeProtocol):
                 if not restarted_ms:
                     self.expiries.known.begin(self._now.certain_ms)
         if not letters:
-            self._queue.clear()
+            self.queue.clear()
 
     def _end_moves(self) -> float:
         if self._now.now_ms >= self._move_ms:
@@ -217,20 +219,20 @@ class KeyEvents(NodeProtocol):
     def enqueue(self, announcement: Announcement) -> None:
         if self._shared.vanished:
             self._note_vanished()
-        self._queue.pop(announcement, None)
+        self.queue.pop(announcement, None)
         if self.letters:
-            self._queue[announcement] = None
+            self.queue[announcement] = None
 
     def acknowledge(self, announcement: Announcement) -> None:
         announcement.is_acknowledged = True
         self._note_due()
         if announcement.events and self.letters:
-            self._queue.setdefault(announcement)
+            self.queue.setdefault(announcement)
             if announcement.events[-1][1] == MOVE_TO:
                 announcement.waits_until_ms = self._now.now_ms + MOVE_TIMEOUTS * self._timeout_ms
 
     def drop(self, announcement: Announcement) -> None:
-        self._queue.pop(announcement, None)
+        self.queue.pop(announcement, None)
         self._note_due()
 
     def tell(self, bucket: Bucket, key: bytes, event: Event) -> None:
@@ -255,7 +257,7 @@ class KeyEvents(NodeProtocol):
         """
         held_up: set[tuple[int, bytes]] = set()  # keys, with the numbers of their buckets
         moves: dict[bytes, Announcement] = {}  # that wait, by key
-        for announcement in list(self._queue):
+        for announcement in list(self.queue):
             events = announcement.events
             keys = [(announcement.bucket.number, key) for key, _ in events]
             if not (announcement.is_acknowledged and held_up.isdisjoint(keys)):
@@ -266,10 +268,10 @@ class KeyEvents(NodeProtocol):
                 held_up.update(keys)
                 moves.setdefault(events[0][0], announcement)
             else:
-                del self._queue[announcement]
+                del self.queue[announcement]
                 self._send(announcement, events)
                 if events and events[-1][1] == MOVE_FROM and (move := moves.pop(events[-1][0], None)):
-                    del self._queue[move]
+                    del self.queue[move]
                     self._send(move, move.events)
                     self._is_due = True  # for those that it has held up
         if moves:
