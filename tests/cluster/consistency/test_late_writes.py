@@ -200,9 +200,9 @@ def test_a_loader_that_shuts_its_sending_side_during_a_long_command_gets_all_rep
 
 @pytest.mark.parametrize("reads", [False, True], ids=["replies are unread", "replies are read"])
 def test_the_rest_of_a_closed_pipeline_overwrites_no_later_write(cluster, reads):
-    keys = [f"piped{reads}:{number}" for number in range(100_000)]
-    data = b"".join(request("SET", key, "old") for key in keys)
-    again = keys[::500]
+    """Each write waits for a read of its key, so the pipeline lasts far longer than its client."""
+    again = [f"piped{reads}:{number}" for number in range(200)]
+    data = b"".join(request("GET", key) + request("SET", key, "old") for key in again) * 250
     with cluster.client(2) as client:
         before = clients_of(cluster, 1)
         with connect(cluster, 1) as connection:
@@ -212,7 +212,10 @@ def test_the_rest_of_a_closed_pipeline_overwrites_no_later_write(cluster, reads)
                 readable, writable, _ = select.select([connection] * reads, [connection] * bool(data), [], 0.01)
                 data = data[connection.send(data) :] if writable else data
                 assert not readable or connection.recv(1 << 20)
-        time.sleep(0.05)  # The writes that are under way are concurrent with the next ones.
-        assert all(client.set(key, "new") for key in reversed(again))
+        for node in [
+            *cluster.ports
+        ] * 2:  # A write that is under way is concurrent with the next ones, so each node ends it.
+            clients_of(cluster, node)
+        assert client.mset(dict.fromkeys(again, "new"))
         until(lambda: clients_of(cluster, 1) <= before, "the node has ended the connection")
         assert shown(cluster, 1, again) == dict.fromkeys(again, "new")
