@@ -42,6 +42,12 @@ def test_random_seeds_find_a_planted_fault(fault, monkeypatch):
     assert not run_impatient(seed).violations, "the seed fails without the fault, too"
 
 
+@pytest.mark.long
+@pytest.mark.found_a_bug
+def test_a_delayed_answer_about_the_time_makes_no_late_forward_look_fresh():
+    assert not run_impatient(10310143).violations
+
+
 def test_a_history_of_impatient_clients_passes():
     report = run_impatient(1)
     assert not report.violations and report.counts, str(report)

@@ -212,9 +212,8 @@ def test_the_rest_of_a_closed_pipeline_overwrites_no_later_write(cluster, reads)
                 readable, writable, _ = select.select([connection] * reads, [connection] * bool(data), [], 0.01)
                 data = data[connection.send(data) :] if writable else data
                 assert not readable or connection.recv(1 << 20)
-        for node in [
-            *cluster.ports
-        ] * 2:  # A write that is under way is concurrent with the next ones, so each node ends it.
+        # A write that is under way is concurrent with the next ones, so each node gets the time to end it.
+        for node in [*cluster.ports] * 2:
             clients_of(cluster, node)
         assert client.mset(dict.fromkeys(again, "new"))
         until(lambda: clients_of(cluster, 1) <= before, "the node has ended the connection")
