@@ -176,5 +176,11 @@ def test_seeds_that_found_a_bug(seed: int) -> None:
 
 @pytest.mark.long
 @pytest.mark.found_a_bug
+def test_a_merged_value_is_not_written_again_above_a_finished_step() -> None:
+    assert run(10309083).violations == []
+
+
+@pytest.mark.long
+@pytest.mark.found_a_bug
 def test_a_del_in_a_batch_of_commands_is_not_taken_for_the_next_one() -> None:
     assert run(9300017).violations == []
