@@ -19,7 +19,7 @@ from ringwise.core.data.keys import BTREE, MEMORY
 from ringwise.core.events.setting import with_key_events
 from ringwise.sim.backups import Backups, restore
 from ringwise.sim.checks.anti_entropy import ROUNDS_MAX, run_round
-from ringwise.sim.checks.last_write import check_last_write, may_have_written
+from ringwise.sim.checks.last_write import POPS, check_last_write, may_have_written
 from ringwise.sim.checks.members import unsettled
 from ringwise.sim.checks.patches import check_text
 from ringwise.sim.cluster import Cluster
@@ -265,10 +265,15 @@ class MixedSimulation(Simulation):
         new.cluster.scheduler.run(self._scheduler.now_ms)
         new.form()
         restore(backups.backup, new.cluster)
+        writes = [each for each in self.history.operations if each.kind in TYPES and may_have_written(each)]
+        begun = [each for each in writes if each.began_ms <= backups.ended_ms]
+        pushed = {(each.key, word) for each in begun for word in each.call[1:]}
+        # A pop that has taken the element of a later push ran after the backup too.
+        later = {(each.key, word) for each in writes for word in each.call[1:]} - pushed
         saved = [
             replace(each, outcome="unknown") if each.outcome == "ok" and each.ended_ms >= backups.began_ms else each
-            for each in self.history.operations
-            if each.began_ms <= backups.ended_ms and each.kind in TYPES and may_have_written(each)
+            for each in begun
+            if not (each.call[0] in POPS and (each.key, each.reply) in later)
         ]
         self.violations += [replace(each, check="restored") for each in self._read_and_check(new.cluster, saved)]
         self.violations += new.violations
