@@ -53,8 +53,8 @@ class Key:
         self.wait()
         return saved
 
-    def wait(self):
-        self.node.now.wall_ms += 1000
+    def wait(self, ms=1000):
+        self.node.now.wall_ms += ms
         self.node.clock.advance(self.node.now.wall_ms)
 
     def merge(self, parts):
@@ -229,13 +229,31 @@ VALUES = {
 }
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "read"),
+    [
+        ("SET k 100", "INCR k", "GET k"),
+        ("HSET k a 100", "HINCRBY k a 1", "HGET k a"),
+        ("ZADD k 100 a", "ZINCRBY k 1 a", "ZSCORE k a"),
+    ],
+)
+def test_a_number_is_added_to_a_new_counter_whose_stamp_lags(key, old, new, read):
+    key(new)
+    counter = key.node.records.pop(b"k")
+    key.wait(key.node.config.update_lag_ms)
+    key(old)
+    saved = key.flush()
+    key.node.records[b"k"] = counter  # as an increment after the flush writes it, with a backdated stamp (R11)
+    assert key.merge(saved) == MERGED and key(read) == "101"
+
+
 @pytest.mark.parametrize("value", VALUES, ids=lambda value: value[:14])
 @pytest.mark.parametrize("remake", REMAKES)
 def test_a_value_that_was_made_anew_is_not_added_to_itself(key, remake, value):
     with small_trees(400):
         key(value)
         shown, older = key(VALUES[value]), key.save()
-        key.wait()
+        key.wait(key.node.clock.max_offset_ms + 1000)
         REMAKES[remake](key)
         assert key.merge(older) in (EQUAL, NEWER) and key(VALUES[value]) == shown
         newer = key.flush()

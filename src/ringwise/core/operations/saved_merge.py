@@ -49,6 +49,7 @@ from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.data.types.or_stream import Stream
 from ringwise.core.data.types.stream_rows import ENTRIES, ENTRY_ID, GROUPS, HEAD, NAME, PAYLOAD, Cursor, Group, Head
 from ringwise.core.errors import Failure, NotANumber
+from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import streams
 from ringwise.core.operations.counters import increment
 from ringwise.core.operations.field_expiry import FIELDS_AT_ONCE, fields_expire, is_past
@@ -173,7 +174,7 @@ def _add_to_counter(working_copy: WorkingCopy, saved: Member, sessions: bytes) -
     if working_copy.record and not working_copy.exists():
         increment(working_copy, b"0")  # This replaces what a deleted or expired value has left.
     counter = _counter_in(working_copy)
-    if _includes(counter.contributions, saved):
+    if _includes(working_copy, counter.contributions, saved):
         return
     amount = _checked_amount(counter, saved)
     _leave_own_contribution(working_copy, counter.contributions)
@@ -184,14 +185,16 @@ def _add_to_counter(working_copy: WorkingCopy, saved: Member, sessions: bytes) -
     working_copy.write(Write(counter.tag + amount, CONTRIBUTION, min(saved.origins), context=unseen))
 
 
-def _includes(contributions: Sequence[Sibling], saved: Member) -> bool:
+def _includes(working_copy: WorkingCopy, contributions: Sequence[Sibling], saved: Member) -> bool:
     """Returns whether a counter's sum already includes the saved number.
 
     A *contribution* is the sum of one writer's increments. It carries an *origin*, the timestamp at which its counter began.
     The saved number is included if a contribution has one of the origins in `saved`. A number that was set, as by a
-    RENAME, is never added to a counter that is older, because it has replaced that counter, and may be its copy.
+    RENAME, is never added to a counter that is certainly older, because it has replaced that counter, and may be its copy.
+    A newer counter can have a slightly smaller origin, because clocks differ and an increment backdates its stamp (R11).
     """
-    if not saved.is_counter and any(each.flags < min(saved.origins) for each in contributions):
+    certainly_older = min(saved.origins) - stamp_at(working_copy.clock.max_offset_ms)
+    if not saved.is_counter and any(each.flags < certainly_older for each in contributions):
         return True
     return any(each.flags in saved.origins for each in contributions)
 
@@ -224,7 +227,7 @@ def _merge_fields(working_copy: WorkingCopy, bytes_max: int, kind: Kind, members
         field = fields.of(member.name)
         if not field.exists:
             absent.append(member)
-        if _takes_contribution(kind, field, member):
+        if _takes_contribution(working_copy, kind, field, member):
             _add_to_field(working_copy, bytes_max, kind, member)
     pairs = [word for each in absent if not each.is_counter for word in (each.name, each.value)]
     if pairs and kind is HASH:
@@ -237,10 +240,11 @@ def _merge_fields(working_copy: WorkingCopy, bytes_max: int, kind: Kind, members
             fields_expire(working_copy, bytes_max, member.expiry_ms, 0, [member.name])
 
 
-def _takes_contribution(kind: Kind, field: Field, saved: Member) -> bool:
+def _takes_contribution(working_copy: WorkingCopy, kind: Kind, field: Field, saved: Member) -> bool:
     if not field.exists:
         return saved.is_counter
-    return field.base is None and not _includes(field.counted, saved) and (kind is SORTED or _is_number(saved))
+    is_addable = field.base is None and (kind is SORTED or _is_number(saved))
+    return is_addable and not _includes(working_copy, field.counted, saved)
 
 
 def _add_to_field(working_copy: WorkingCopy, bytes_max: int, kind: Kind, saved: Member) -> None:
