@@ -189,13 +189,24 @@ def test_a_loader_that_shuts_its_sending_side_during_a_long_command_gets_all_rep
     name = f"{{{name}}}set" if tag else name
     keys = [f"{name}:{number}" for number in range(100)]
     lines = [("DEL", name), ("SADD", name, *map(str, range(MEMBERS))), *(("SET", key, "v") for key in keys)]
-    with connect(cluster, 1) as connection, connection.makefile("rb") as replies, cluster.client(2) as client:
-        connection.sendall(b"".join(request(*line) for line in lines))
-        assert replies.readline().startswith(b":")
-        time.sleep(0.25)  # The node has seen the client wait.
-        connection.shutdown(socket.SHUT_WR)
-        assert replies.read() == b":%d\r\n" % MEMBERS + b"+OK\r\n" * len(keys)
-        assert client.exists(*keys) == len(keys) and client.scard(name) == MEMBERS
+
+    def has_begun_before_the_close():
+        """If a slow node has not begun the SADD, the close looks like a timeout, and only that command is refused (R22)."""
+        with connect(cluster, 1) as connection, connection.makefile("rb") as replies, cluster.client(2) as client:
+            client.delete(*keys)
+            connection.sendall(b"".join(request(*line) for line in lines))
+            assert replies.readline().startswith(b":")
+            time.sleep(0.25)  # The node has seen the client wait.
+            connection.shutdown(socket.SHUT_WR)
+            added = replies.readline()
+            assert replies.read() == b"+OK\r\n" * len(keys) and client.exists(*keys) == len(keys)
+            if added.startswith(b"-TRYAGAIN"):
+                assert not client.exists(name)
+                return False
+            assert added == b":%d\r\n" % MEMBERS and client.scard(name) == MEMBERS
+            return True
+
+    until(has_begun_before_the_close, "a long command that runs while its client closes")
 
 
 @pytest.mark.parametrize("reads", [False, True], ids=["replies are unread", "replies are read"])
