@@ -48,9 +48,8 @@ class Member(Struct, array_like=True, gc=False):
         Number
     ] = ()  # These stamps identify a number: the origins of a counter (V9), or else that of the value.
     is_counter: bool = False  # It was never set, but has begun at zero.
-    occurrence: Number = (
-        0  # 1 for the first element of a list with this value, and so on. With 0, only its position counts.
-    )
+    # This is 1 for the first element of a list with this value, and so on. With 0, only its position counts.
+    occurrence: Number = 0
 
 
 class SavedPart(Struct, array_like=True):

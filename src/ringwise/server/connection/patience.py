@@ -75,9 +75,8 @@ class Patience:
         self._limit_ms = UNHEALTHY_TIMEOUTS * node.config.request_timeout_ms
         self._seen_open_ms = opened_ms  # Pauses that ended before this time do not concern the connection.
         self._held_until_ms = 0.0  # No write begins until then. It is 0 without a hold.
-        self._ends_with = (
-            RESET  # This state of the socket, or a worse one, means after the hold that the client has left.
-        )
+        # The client has left if its socket is in this state, or a worse one, when the hold ends.
+        self._ends_with = RESET
         self._is_probed = False  # A reply has tested whether a client that has closed still reads.
         self.fresh_until_ms = -inf  # The commands that wait need no look at the socket until then.
         self.is_waiting = False  # The client was seen to wait for its next reply.
