@@ -1,4 +1,4 @@
-# One command each. Everything lives in .venv; only make and Python 3.11 to 3.14 with venv are needed.
+# One command each. Everything lives in .venv; only make and Python 3.14 with venv are needed.
 # A command that is repeated costs nothing: set-up is redone only when its inputs change.
 
 # Without PYTHON, scripts/make-venv looks for a supported one.
@@ -56,11 +56,11 @@ help:
 	@echo "make task-queues  Celery, dramatiq, RQ and BullMQ while nodes fail; ARGS='--only rq' chooses"
 	@echo "make telegraf-check  whether InfluxDB takes all that Telegraf's Redis input reads from nodes"
 	@echo "make redis-suite REDIS_SOURCE=FOLDER   Redis's own tests, from the source of Redis 7.2.6"
-	@echo "make install-checks  the installation on the oldest and the newest Python; needs micromamba"
+	@echo "make install-checks  the installation from wheels and from a git URL; needs micromamba"
 	@echo "make upgrade-check  five nodes are upgraded from the last release, one by one and under load (about three minutes); also with ARGS='--processes 2 --tls --passwords hashes'"
 	@echo "make release-fixture RELEASE=COMMIT   has a release write the data that the tests of upgrades open"
 	@echo "make deploy-checks  the files in deploy/, in network namespaces; needs root and micromamba (about ten minutes)"
-	@echo "make vm-check  the systemd units on arm64, in QEMU; needs root on Debian (about ten minutes)"
+	@echo "make vm-check  the systemd units on arm64, in QEMU; needs root on Debian and micromamba (about ten minutes)"
 	@echo "make container-check  the image, the Compose file and systemd's watchdog, in QEMU; needs root on Debian and micromamba (about half an hour)"
 	@echo "make mutants  whether the tests notice small mistakes in the files that keep data (hours; goes on where it stopped)"
 	@echo "make docs     writes the pages of commands, options and metrics from the code"
@@ -111,8 +111,7 @@ test:
 
 slow-programs: test-programs
 	@scripts/install-seaweedfs
-	@scripts/debian-packages chromium haproxy prometheus-redis-exporter systemd \
-	  default-jdk-headless maven nodejs npm golang-go gcc libc6-dev
+	@scripts/debian-packages chromium haproxy prometheus-redis-exporter systemd
 
 test-slow:
 	@$(MAKE) --no-print-directory -j1 --keep-going test-together test-alone LEAVE_OPEN=yes; \
@@ -194,15 +193,15 @@ soak: $(VENV)/.test
 	$(BIN)/python -m checks.load.soak $(ARGS)
 
 libraries: $(VENV)/.test
-	@scripts/debian-packages redis-server nodejs npm
+	@scripts/debian-packages redis-server
 	$(BIN)/python -m checks.compatibility.libraries $(ARGS)
 
 telegraf-check: $(VENV)/.test
-	@scripts/debian-packages influxdb golang-go
+	@scripts/debian-packages influxdb
 	$(BIN)/python -m checks.compatibility.telegraf
 
 task-queues: $(VENV)/.test
-	@scripts/debian-packages redis-server nodejs npm
+	@scripts/debian-packages redis-server
 	$(BIN)/python -m checks.compatibility.task_queues $(ARGS)
 
 redis-suite: $(VENV)/.test
@@ -220,7 +219,7 @@ release-fixture: $(VENV)/.test
 	$(BIN)/python -m checks.upgrades.release_fixtures $(or $(RELEASE),$(error set RELEASE to a commit of checks/upgrades/releases.py))
 
 deploy-checks: $(VENV)/.test
-	@scripts/debian-packages iproute2 python3-venv systemd
+	@scripts/debian-packages iproute2 systemd
 	@scripts/deploy-tools
 	$(BIN)/python -m checks.deploy.deployment
 	$(BIN)/python -m checks.deploy.compose --installed
@@ -228,11 +227,11 @@ deploy-checks: $(VENV)/.test
 	$(BIN)/python -m checks.deploy.chart_zones
 
 vm-check: $(VENV)/.test
-	@scripts/debian-packages debootstrap e2fsprogs python3 qemu-system-arm
+	@scripts/debian-packages debootstrap e2fsprogs qemu-system-arm
 	$(BIN)/python -m checks.deploy.virtual_machine
 
 container-check: $(VENV)/.test
-	@scripts/debian-packages debootstrap e2fsprogs python3 qemu-system-x86
+	@scripts/debian-packages debootstrap e2fsprogs qemu-system-x86
 	$(BIN)/python -m checks.deploy.containers
 
 sim: setup
@@ -249,7 +248,6 @@ $(SITE_TOOLS)/.setup: constraints.txt | $(SITE_TOOLS)/bin/python
 	@touch $@
 
 $(SITE_TOOLS)/mermaid-$(MERMAID).tgz: | $(SITE_TOOLS)/bin/python
-	@scripts/debian-packages nodejs npm
 	cd $(SITE_TOOLS) && npm pack --silent mermaid@$(MERMAID)
 	mkdir -p $(SITE_TOOLS)/static
 	tar -xzf $@ -C $(SITE_TOOLS)/static --strip-components 2 package/dist/mermaid.min.js

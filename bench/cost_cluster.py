@@ -7,6 +7,7 @@ Nodes have real stores, and the runtime begins and ends their turns. This file a
 
 from __future__ import annotations
 
+import sys
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
@@ -168,7 +169,9 @@ def stop_clocks() -> None:
     time.time_ns = map((1_800_000_000 * 10**9).__add__, map((5_000).__mul__, reads)).__next__
     time.monotonic = float
     Window.pause = lambda _: None  # no timer would end the pause of a huge frame
-    lsm.perf_counter = page_cache.perf_counter = float  # type: ignore[attr-defined]
+    for name, module in sys.modules.items():  # The last release may divide the LSM engine into other files.
+        if name.startswith((lsm.__name__, page_cache.__name__)):
+            vars(module)["perf_counter"] = float
     page_cache._faults, page_cache.WARM_READS = int, 1
     lsm._options = partial(_without_timers, lsm._options)
     interpreter.thread_time, ticker.TICK_S = count(0.0, 1e-5).__next__, 3600.0  # type: ignore[attr-defined]

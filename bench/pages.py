@@ -39,7 +39,7 @@ SCORES = 1_000_000
 SETS_FACTOR = 12  # it takes so many more `SET`s to fill as many memtables
 # Of names and values: a string, a field, a member, a member with its score, an element, and an entry with its ID.
 BYTES_OF_ALL_TYPES = 5 * VALUE_BYTES + 3 * len(generator.key_of(0)) + 8 + 17
-# Debian's is optimised. It can use the installed packages if it has the same version.
+# The system's is optimised. It can use the installed packages if it has the same version.
 PYTHON = shutil.which("python{}.{}".format(*sys.version_info), path=os.defpath) or sys.executable
 
 rng = Random(1)

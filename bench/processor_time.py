@@ -3,7 +3,7 @@
     python -m bench.processor_time OTHER/src [--only hset,incr] [--pairs 3] [--seconds 0.5] [--grouped]
     python -m bench.processor_time OTHER/src --rates 0,10,100 [--pairs 3] [--seconds 10]
 
-It takes five minutes, and needs a quiet machine. Both versions run on Debian's Python, and take turns. Fifty connections go to
+It takes five minutes, and needs a quiet machine. Both versions run on the same Python, and take turns. Fifty connections go to
 one node, and then to all three, so that each key has several writers. A ratio is the median of the pairs.
 
 With `--rates`, both clusters get so many requests a second at the same time, two GETs for each SET, spread over their nodes.

@@ -2,7 +2,7 @@
 
     python -m bench.workload_pairs OTHER/src [--uses sessions,queue] [--connections 50,1] [--pairs 20] [--seconds 1]
 
-It takes about a quarter of an hour, and needs a quiet machine. Both versions run on Debian's Python, and take turns. The nodes
+It takes about a quarter of an hour, and needs a quiet machine. Both versions run on the same Python, and take turns. The nodes
 have small memory, so they flush and compact. A run lasts until that work is done, too.
 
 A flush falls into one run or the next, so single pairs differ widely. The ratio is therefore that of all runs together.

@@ -35,9 +35,11 @@ class FailingDisk:
     @classmethod
     def build(cls, directory: Path) -> FailingDisk:
         if not shutil.which("cc"):
-            raise BenchmarkError("a failing disk needs a C compiler; on Debian: apt-get install gcc libc6-dev")
+            raise BenchmarkError("a failing disk needs a compiler for C23, such as GCC 16")
         shared, source = directory / "failing_disk", Path(__file__).with_suffix(".c")
-        subprocess.run(["cc", "-shared", "-fPIC", "-o", shared.with_suffix(".so"), source, "-ldl"], check=True)
+        subprocess.run(
+            ["cc", "-std=gnu23", "-shared", "-fPIC", "-o", shared.with_suffix(".so"), source, "-ldl"], check=True
+        )
         shared.write_bytes(bytes(ctypes.sizeof(_Shared)))
         return cls(shared)
 

@@ -16,6 +16,7 @@ import re
 import shlex
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
@@ -30,7 +31,8 @@ ROOT = Path(__file__).parent.parent
 INSTALLATION = ROOT / "build" / "deploy-image"
 TOOLS = ROOT / "build" / "deploy-tools" / "bin"  # scripts/deploy-tools
 CONTAINERFILE = (ROOT / "deploy" / "Containerfile").read_text().replace("\\\n", " ")
-PYTHON = "/usr/bin/python3"  # the system's, which every user can run
+# The installation of this Python is mounted there, because it may lie where the nodes' user cannot see it.
+PYTHON = "/opt/ringwise/python/bin/python{}.{}".format(*sys.version_info)
 USER = 10001
 PATH = "/opt/ringwise/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 BRIDGE = "10.0.0.254"
@@ -55,8 +57,9 @@ def mounted(mounts: Mapping[str, Path], *, hides_checkout: bool = True) -> list[
     """The words before a command that is to see the installation, and these directories by their mount points."""
     points: dict[str, Path | None] = dict.fromkeys(["/opt", "/var/lib", *(["/run"] if mounts else [])])  # None: empty
     points |= {"/opt/ringwise": INSTALLATION, **mounts, **({str(ROOT): None} if hides_checkout else {})}
-    script = [
-        shlex.join(["mount", "--mkdir", *(["--bind", str(source)] if source else ["-t", "tmpfs", "none"]), point])
+    script = [shlex.join(["mount", "--mkdir", "--bind", sys.base_prefix, str(INSTALLATION / "python")])]
+    script += [
+        shlex.join(["mount", "--mkdir", *(["--rbind", str(source)] if source else ["-t", "tmpfs", "none"]), point])
         for point, source in sorted(points.items(), key=lambda each: each[0] == "/tmp")  # last: it has the sources
     ]
     return ["unshare", "--mount", "sh", "-ec", "; ".join([*script, "cd /", 'exec "$@"']), "-"]

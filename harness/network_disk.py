@@ -22,10 +22,11 @@ class NetworkDisk:
 
     def __init__(self, directory: Path) -> None:
         if not shutil.which("cc"):
-            raise BenchmarkError("a slow disk needs a C compiler; on Debian: apt-get install gcc libc6-dev")
+            raise BenchmarkError("a slow disk needs a compiler for C23, such as GCC 16")
         library, shared = directory / "network_disk.so", directory / "network_disk"
         subprocess.run(
-            ["cc", "-O2", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c"), "-ldl"], check=True
+            ["cc", "-std=gnu23", "-O2", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c"), "-ldl"],
+            check=True,
         )
         shared.write_bytes(bytes(mmap.PAGESIZE))
         with shared.open("r+b") as file:

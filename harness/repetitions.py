@@ -11,13 +11,10 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from statistics import median
-from typing import TypeVar
 
 from harness import report
 from harness.generator import Measured
 from harness.servers import System
-
-T = TypeVar("T")
 
 REQUESTS_MIN = 200  # so that there is a p99
 PAIR_HEADINGS = "ratio, median", "ratios"
@@ -88,7 +85,7 @@ class Repetitions:
         return max(REQUESTS_MIN, int(result.rate * self.seconds))
 
 
-def alternating(count: int, items: Sequence[T]) -> Iterator[tuple[int, T]]:
+def alternating[T](count: int, items: Sequence[T]) -> Iterator[tuple[int, T]]:
     """The items so many times, each with the number of its repetition."""
     for repetition in range(count):
         for item in reversed(items) if repetition % 2 else items:

@@ -46,7 +46,7 @@ def _lines(path: str) -> list[str]:
 def _first_line(*arguments: str) -> str:
     try:
         return subprocess.run(arguments, capture_output=True, text=True, check=True).stdout.partition("\n")[0]
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return "unknown"  # an installed package has no commit
 
 

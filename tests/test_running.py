@@ -58,7 +58,7 @@ def test_ci_begins_with_make_test_and_fails_with_any_phase(tmp_path, failing):
     for name in ("make", "python"):
         (programs / name).write_text(MAKE)
         (programs / name).chmod(0o755)
-    variables = {"PATH": f"{programs}:{os.environ['PATH']}", "FAILING": failing, "PYTHON": "any"}
+    variables = {"PATH": f"{programs}:{os.environ['PATH']}", "FAILING": failing}
     done = subprocess.run(["bash", tmp_path / ".ci/run"], env=variables, capture_output=True, text=True)
     calls = (tmp_path / "calls").read_text().splitlines()
     assert calls[0] == "test" and bool(done.returncode) == bool(failing)

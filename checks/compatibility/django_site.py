@@ -59,7 +59,7 @@ class Session:
             request.COOKIES[settings.SESSION_COOKIE_NAME] = self.cookie
         try:
             response = SessionMiddleware(view)(request)
-        except (redis.RedisError, SessionInterrupted):
+        except redis.RedisError, SessionInterrupted:
             return  # an error page; the history has the cause
         if view is log_in:
             self.cookie = response.cookies[settings.SESSION_COOKIE_NAME].value

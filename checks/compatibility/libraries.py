@@ -24,25 +24,26 @@ SCENARIOS = Path(__file__).resolve().with_name("library_scenarios")
 BUILD = SCENARIOS.parents[2] / "build" / "libraries"
 SECONDS_MAX = 120  # of one scenario
 
-# With all that they need beyond the extra `test`, so that pip resolves nothing.
+# With all that they need beyond the extra `test`, so that pip resolves nothing. Celery needs this old python-dateutil.
 PACKAGES = {
     "python": """
         Beaker==1.14.1 dogpile.cache==1.5.0 Flask-Caching==2.5.1 decorator==5.3.2 stevedore==5.10.0 portalocker==4.5.0
-        arq==0.28.0 cashews==7.6.0 channels==4.3.2 channels_redis==4.3.0 fastapi-cache2==0.2.2 Flask-Limiter==4.1.1 limits==5.8.0
-        pottery==3.0.1 pyrate-limiter==4.6.0 python-engineio==4.15.3 python-redis-lock==4.0.1 python-socketio==5.20.0
+        cashews==7.6.0 channels==4.3.2 channels_redis==4.3.0 fastapi-cache2==0.2.2 Flask-Limiter==4.1.1 limits==5.8.0
+        pottery==3.0.1 pyrate-limiter==4.8.0 python-engineio==4.16.1 python-redis-lock==4.0.1 python-socketio==5.20.1
         rq==3.1.0 slowapi==0.1.10 taskiq==0.13.0 taskiq-redis==1.2.4 walrus==0.9.8
-        launchdarkly-server-sdk==9.21.1 launchdarkly-eventsource==1.7.4 pyrfc3339==2.1.2 semver==3.2.2
+        launchdarkly-server-sdk==9.23.0 launchdarkly-eventsource==1.7.4 pyrfc3339==2.1.2 semver==3.2.2
         django-cacheops==7.2 funcy==2.1 croniter==8.0.1 pycron==3.3.0 taskiq-dependencies==1.5.7
-        annotated-doc==0.0.7 bidict==0.24.1 deprecated==1.3.1 fastapi==0.168.4 h11==0.16.0 mmh3==5.3.2 msgpack==1.2.4
-        opentelemetry-api==1.44.0 ordered-set==4.1.0 pendulum==3.3.0 simple-websocket==1.2.2 six==1.17.0 starlette==1.11.2
+        annotated-doc==0.0.7 bidict==0.24.1 deprecated==3.0.1 fastapi==0.171.0 h11==0.16.0 mmh3==5.3.2 msgpack==1.2.4
+        opentelemetry-api==1.46.2 ordered-set==4.1.0 pendulum==3.3.0 simple-websocket==1.3.2 six==1.17.0 starlette==1.11.2
         wrapt==2.5.2 wsproto==1.3.2
-        APScheduler==3.11.4 celery==5.7.0 celery-once==3.0.1 celery-redbeat==2.4.2 kombu==5.7.0 saq==0.26.4 throttled-py==3.5.0
-        amqp==5.4.2 billiard==4.3.2 python-dateutil==2.9.0.post0 tenacity==9.2.1 tzlocal==5.4.5 vine==5.1.0""",
-    "arq": "redis==5.2.1",  # it needs an older redis-py
+        APScheduler==3.11.4 celery==5.7.0 celery-once==3.0.1 celery-redbeat==2.4.2 kombu==5.7.0 saq==0.26.5 throttled-py==3.5.0
+        amqp==5.4.2 billiard==4.3.2 python-dateutil==2.9.0.post0 tenacity==9.3.0 tzlocal==5.4.5 vine==5.1.0""",
+    "arq": "arq==0.28.0 redis==5.3.1 PyJWT==2.16.0",  # arq needs a redis-py before 6
     "node": """
-        bull@4.16.5 bullmq@6.9.0 connect-redis@8.0.1 express-session@1.18.1 ioredis@5.4.1
-        rate-limit-redis@4.2.0 redlock@5.0.0-beta.2 bee-queue@2.0.0 bottleneck@2.19.5 rate-limiter-flexible@11.7.1
-        redis-semaphore@5.8.0 socket.io@4.8.4 socket.io-client@4.8.4 @socket.io/redis-adapter@8.3.0""",
+        bull@4.16.5 bullmq@6.9.14 connect-redis@11.0.0 express-session@1.19.0 ioredis@6.2.0 redis@6.4.0
+        express-rate-limit@8.7.6 rate-limit-redis@6.0.2 redlock@5.0.0-beta.2 bee-queue@2.0.0 bottleneck@2.19.5
+        rate-limiter-flexible@11.10.0 redis-semaphore@6.0.0
+        socket.io@4.8.4 socket.io-client@4.8.4 @socket.io/redis-adapter@8.3.0""",
 }
 ORDINARY = """
     Beaker dogpile-cache Flask-Caching rails-cache redisson portalocker spring-session

@@ -23,16 +23,16 @@ def ruby(file: str, *packages: str) -> list[str | Path]:
 @cache
 def java(name: str) -> list[str | Path]:
     """The folder of this name has a pom.xml and a Scenario.java."""
-    subprocess.run([ROOT / "scripts" / "debian-packages", "default-jdk-headless", "maven"], check=True)
-    folder = Path(shutil.copytree(SCENARIOS / name, BUILD / name, dirs_exist_ok=True))
+    shutil.rmtree(BUILD / name, ignore_errors=True)  # Maven would leave the jars of other versions on the class path
+    folder = Path(shutil.copytree(SCENARIOS / name, BUILD / name))
     subprocess.run(["mvn", "-q", "-B", "dependency:copy-dependencies"], cwd=folder, check=True)
-    return ["java", "-XX:TieredStopAtLevel=1", "-cp", folder / "target/dependency/*", folder / "Scenario.java"]
+    jars = folder / "target/dependency/*"
+    return ["java", "--source", "25", "-XX:TieredStopAtLevel=1", "-cp", jars, folder / "Scenario.java"]
 
 
 @cache
 def go(name: str) -> list[str | Path]:
     """The folder of this name has a Go module."""
-    subprocess.run([ROOT / "scripts" / "debian-packages", "golang-go"], check=True)
     subprocess.run([*GO_BUILD, "-o", BUILD / name, "."], cwd=SCENARIOS / name, check=True)
     return [BUILD / name]
 

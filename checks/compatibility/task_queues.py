@@ -24,6 +24,7 @@ many workers must exit, and as many tasks be lost, fail or run twice.
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -44,7 +45,7 @@ from checks.compatibility import libraries
 
 APPS = Path(__file__).resolve().with_name("task_queue_apps")
 LIBRARIES = APPS.parents[2] / "build" / "task-queues"
-PACKAGES = "celery[redis]==5.5.3", "redis==5.2.1", "dramatiq==1.18.0", "rq==3.1.0", "arq==0.28.0"
+PACKAGES = "celery[redis]==5.7.0", "redis==8.2.1", "dramatiq==2.2.1", "rq==3.1.0"
 WORKERS = {
     "celery": "celery -A celery_app worker --concurrency 1 --without-gossip --without-mingle --hostname worker{number}",
     "dramatiq": "dramatiq dramatiq_app --processes 1 --threads 4",
@@ -73,7 +74,8 @@ def install() -> None:
     done = LIBRARIES / "packages"
     if not done.exists() or done.read_text() != " ".join(PACKAGES):
         report.say(f"installing {' and '.join(PACKAGES)} into {LIBRARIES}")
-        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--no-warn-conflicts", "--upgrade"]
+        shutil.rmtree(LIBRARIES, ignore_errors=True)
+        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--no-warn-conflicts"]
         subprocess.run([*pip, "--target", str(LIBRARIES), *PACKAGES], check=True)
         done.write_text(" ".join(PACKAGES))
 
@@ -133,6 +135,8 @@ class Run:
         command = [sys.executable, "-m", first]
         if (script := APPS / f"{first}.js").exists():
             command = [f"NODE_PATH={libraries.install('node') / 'node_modules'}", "node", str(script)]
+        elif first == "arq_app":  # with its older redis-py
+            command = [f"PYTHONPATH={APPS}{os.pathsep}{libraries.install('arq')}", *command]
         line = [
             "env",
             f"BROKER=redis://127.0.0.1:{server.port}/{self._database}",

@@ -3,7 +3,7 @@
     python -m checks.compatibility.transaction_speed [--other OTHER/src] [--only bullmq,lock] [--nodes 3] [--pairs 3] [--size 1.0]
 
 A task queue has a worker at each of two nodes, and sends empty tasks to a third one. BullMQ sends on four connections,
-and each of its workers takes four jobs at a time. The processor time is that of all nodes, on Debian's Python, and of the
+and each of its workers takes four jobs at a time. The processor time is that of all nodes, and of the
 kernel's worker threads. With `--other`, the two versions take turns, and a ratio is the median of the pairs.
 """
 

@@ -46,7 +46,7 @@ def ask(node: int, line: str) -> str:
         client.response_callbacks.clear()
         try:
             return [shown(client.execute_command(*map(unquote, each.split()))) for each in line.split(";")][-1]
-        except (redis.exceptions.TryAgainError, redis.ConnectionError):  # R22: a write in a pause ends its connection.
+        except redis.exceptions.TryAgainError, redis.ConnectionError:  # R22: a write in a pause ends its connection.
             return REFUSED
         except redis.ResponseError as error:
             return f"-{str(error).split()[0]}"

@@ -17,10 +17,9 @@ import tomllib
 from pathlib import Path
 
 from harness import servers
-from harness.servers import BenchmarkError
 
 from checks.deploy import qemu
-from checks.deploy.install import ROOT, pip, run
+from checks.deploy.install import ROOT, from_conda_forge, pip, run
 from checks.deploy.qemu import AMD64
 
 COMPOSE = qemu.BUILD / "docker-compose"
@@ -29,21 +28,18 @@ PIP_CONFIG = "[global]\nno-index = yes\nfind-links = /wheels\n"
 
 def add_compose(root: Path) -> None:
     if not COMPOSE.exists():
-        if shutil.which("micromamba") is None:
-            raise BenchmarkError("micromamba is missing: https://mamba.readthedocs.io")
-        options = "--platform=linux-64", "--override-channels", "--channel=conda-forge"
-        run("micromamba", "create", "-qy", "--prefix", COMPOSE, *options, "docker-compose=5")
+        from_conda_forge(COMPOSE, "--platform=linux-64", "docker-compose=5")
     shutil.copytree(COMPOSE / "bin", root / "usr/local/lib/docker/cli-plugins")
 
 
 def add_base_image(root: Path) -> None:
     """Writes the base image into the guest's file system, as an archive for `docker import`."""
-    system = qemu.debian("base-image", AMD64, "python3-venv,python-is-python3")
+    system = qemu.debian("base-image", AMD64, "ca-certificates")
     additions = root.with_name("additions")
     (additions / "etc").mkdir(parents=True)
     (additions / "etc/pip.conf").write_text(PIP_CONFIG)
     builders = tomllib.loads((ROOT / "pyproject.toml").read_text())["build-system"]["requires"]
-    options = *qemu.wheel_options(system, AMD64), "--dest", additions / "wheels"
+    options = *qemu.wheel_options(AMD64), "--dest", additions / "wheels"
     pip(sys.executable, "download", *options, f"{ROOT}[kubernetes]", *builders)
     run("tar", "-cf", root / "root/base-image.tar", "-C", system, ".", "-C", additions, "./etc/pip.conf", "./wheels")
 

@@ -1,6 +1,6 @@
-"""Ringwise installs without a compiler, and runs, on the oldest and the newest Python that it supports.
+"""Ringwise installs without a compiler, and runs, on the Python of .python-version.
 
-    python -m checks.deploy.install            needs micromamba, which gets the Pythons from conda-forge
+    python -m checks.deploy.install            needs micromamba, which gets Python from conda-forge
 
 1. It builds the wheel, and installs it outside the checkout as a user would: with the newest dependencies, and from wheels alone.
    It also installs the last commit from a git URL.
@@ -31,7 +31,8 @@ from harness.servers import BenchmarkError
 from packaging.requirements import Requirement
 
 ROOT = Path(__file__).parents[2]
-OLDEST, NEWEST, NEXT = "3.11", "3.14", "3.15"
+VERSION = (ROOT / ".python-version").read_text().strip()
+NEXT = f"3.{int(VERSION.removeprefix('3.')) + 1}"
 PYTHONS = ROOT / "build" / "pythons"
 GLIBC_MINOR = 28  # Debian 10, Ubuntu 20.04, RHEL 8
 SYSTEMS = {  # pip's tags. It derives the older versions of macOS by itself
@@ -43,7 +44,7 @@ SYSTEMS = {  # pip's tags. It derives the older versions of macOS by itself
 LIKE_MACOS = """
 import os, resource, select, socket, time
 for module, names in (
-    (os, "fdatasync posix_fallocate posix_fadvise"), (time, "CLOCK_BOOTTIME"), (select, "poll"),
+    (os, "fdatasync posix_fallocate posix_fadvise"), (time, "CLOCK_BOOTTIME"), (select, "POLLRDHUP"),
     (socket, "TCP_KEEPIDLE TCP_USER_TIMEOUT TCP_CONGESTION"), (resource, "RUSAGE_THREAD"),
 ):
     for name in names.split():
@@ -64,23 +65,18 @@ def pip(python: str | Path, *words: str | Path) -> str:
     return run(python, "-m", "pip", "--disable-pip-version-check", "--quiet", *words)
 
 
+def from_conda_forge(prefix: Path, *words: str) -> None:
+    """Installs packages there. `words` are their names, and further options of micromamba."""
+    if shutil.which("micromamba") is None:
+        raise BenchmarkError("micromamba is missing: https://mamba.readthedocs.io")
+    run("micromamba", "create", "-qy", "--prefix", prefix, "--override-channels", "--channel=conda-forge", *words)
+
+
 def installed(version: str, source: Path | str, directory: Path) -> Path:
     """The `ringwise` of a new environment."""
     python = PYTHONS / version / "bin" / "python"
     if not python.exists():
-        if shutil.which("micromamba") is None:
-            raise BenchmarkError("micromamba is missing: https://mamba.readthedocs.io")
-        run(
-            "micromamba",
-            "create",
-            "-qy",
-            "-p",
-            PYTHONS / version,
-            "--override-channels",
-            "-c",
-            "conda-forge",
-            f"python={version}",
-        )
+        from_conda_forge(PYTHONS / version, f"python={version}")
     run(python, "-m", "venv", "--without-pip", directory)
     pip(python, "--python", directory / "bin" / "python", "install", "--no-compile", "--only-binary", ":all:", source)
     (next(directory.glob("lib/python*/site-packages")) / "sitecustomize.py").write_text(LIKE_MACOS)
@@ -166,12 +162,12 @@ def check(options: argparse.Namespace) -> None:
         except BenchmarkError as error:
             say(f"Python {NEXT} cannot be supported yet: {str(error).splitlines()[-1]}")
         else:
-            say(f"Python {NEXT} has all wheels by now: run this check with it, and make it NEWEST")
+            say(f"Python {NEXT} has all wheels by now: run this check with it, and put it into .python-version")
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("pythons", nargs="*", default=[OLDEST, NEWEST], help="versions of Python")
+    parser.add_argument("pythons", nargs="*", default=[VERSION], help="versions of Python")
     parser.add_argument("--only", choices=("nodes", "wheels"))
     options = parser.parse_args()
     return servers.run_to_the_end(lambda: check(options))

@@ -1,6 +1,7 @@
 """Boots the host's release of Debian in QEMU, without a network, and runs a module of checks/deploy there.
 
-Emulation is slow, so the host unpacks Debian's packages, without their scripts, and installs the wheels.
+Emulation is slow, so the host unpacks Debian's packages, without their scripts, and installs the wheels. Python comes
+from conda-forge, because Debian's is too old. It has the version of this process, so the host can compile its bytecode.
 build/virtual-machine keeps the unpacked systems for the next run, and the output of the consoles.
 """
 
@@ -21,22 +22,27 @@ from pathlib import Path
 from harness.report import say
 from harness.servers import BenchmarkError
 
-from checks.deploy.install import ROOT, SYSTEMS, pip, run
+from checks.deploy.install import ROOT, SYSTEMS, from_conda_forge, pip, run
 
 
 @dataclass(frozen=True)
 class Architecture:
     name: str  # as Debian calls it
+    conda_platform: str
     wheel_tags: list[str]
     emulator: str
     emulator_options: str
     serial_port: str
 
 
-ARM64 = Architecture("arm64", SYSTEMS["Linux, arm64"], "qemu-system-aarch64", "-M virt -cpu cortex-a72", "ttyAMA0")
-AMD64 = Architecture("amd64", SYSTEMS["Linux, x86-64"], "qemu-system-x86_64", "-M q35 -cpu Westmere", "ttyS0")
+ARM64 = Architecture(
+    "arm64", "linux-aarch64", SYSTEMS["Linux, arm64"], "qemu-system-aarch64", "-M virt -cpu cortex-a72", "ttyAMA0"
+)
+AMD64 = Architecture(
+    "amd64", "linux-64", SYSTEMS["Linux, x86-64"], "qemu-system-x86_64", "-M q35 -cpu Westmere", "ttyS0"
+)
+VERSION = "{}.{}".format(*sys.version_info)
 BUILD = ROOT / "build" / "virtual-machine"
-PYTHON = "/usr/bin/python3"  # The guest has the same version, so it can use the host's bytecode.
 SECONDS_MAX = 7_200
 # With -icount, the clock of a busy guest counts instructions, so a slow host causes no timeouts in it.
 QEMU_OPTIONS = "-m 3G -icount shift=0 -nodefaults -nic none -display none -no-reboot -serial stdio"
@@ -57,14 +63,15 @@ StandardOutput=tty
 
 
 def debian(name: str, architecture: Architecture, packages: str) -> Path:
-    """Returns the directory of a minimal Debian with these packages. Unpacks it, unless an earlier run has done so."""
-    system = BUILD / name
+    """Returns the directory of a minimal Debian with Python and these packages. Unpacks it, unless an earlier run has done so."""
+    system = BUILD / f"{name}-{VERSION}"
     if not system.exists():
         say(f"Getting Debian for {architecture.name}, with {packages}")
         with tempfile.TemporaryDirectory(dir=BUILD) as scratch:
             download, root = Path(scratch, "download"), Path(scratch, "root")
             _download(download, architecture, packages)
             _unpack(download, root)
+            _install_python(root, architecture)
             root.rename(system)
     return system
 
@@ -87,14 +94,25 @@ def _unpack(download: Path, root: Path) -> None:
         run("bash", "-o", "pipefail", "-c", unpack, package, root)
     for name in ("passwd", "group"):
         shutil.copy(root / f"usr/share/base-passwd/{name}.master", root / "etc" / name)
-    run(PYTHON, "-m", "compileall", "-q", "-s", root, "-p", "/", *root.glob("usr/lib/python3.*"))
 
 
-def wheel_options(root: Path, architecture: Architecture) -> list[str]:
+def _install_python(root: Path, architecture: Architecture) -> None:
+    options = f"--platform={architecture.conda_platform}", "--relocate-prefix=/opt/python", "--no-pyc", "--always-copy"
+    from_conda_forge(root / "opt/python", *options, f"python={VERSION}")
+    (root / "usr/local/bin").mkdir(parents=True, exist_ok=True)
+    for name in ("python", "python3"):
+        (root / "usr/local/bin" / name).symlink_to(f"/opt/python/bin/python{VERSION}")
+    _compile(root, root / f"opt/python/lib/python{VERSION}")
+
+
+def _compile(root: Path, directory: Path) -> None:
+    run(sys.executable, "-m", "compileall", "-q", "-s", root, "-p", "/", directory)
+
+
+def wheel_options(architecture: Architecture) -> list[str]:
     """Returns the options with which pip chooses the wheels for an unpacked system."""
-    version = next(root.glob("usr/lib/python3.*")).name.removeprefix("python")
     platforms = [f"--platform={tag}" for tag in architecture.wheel_tags]
-    return ["--only-binary=:all:", f"--python-version={version}", *platforms, f"--constraint={ROOT}/constraints.txt"]
+    return ["--only-binary=:all:", f"--python-version={VERSION}", *platforms, f"--constraint={ROOT}/constraints.txt"]
 
 
 def require_tools(architecture: Architecture, target: str) -> None:
@@ -109,7 +127,7 @@ def require_tools(architecture: Architecture, target: str) -> None:
 def guest(name: str, architecture: Architecture, packages: str = "") -> Iterator[Path]:
     """Yields the root directory of a new guest, which has Ringwise installed and a copy of this checkout."""
     kernel = f"linux-image-cloud-{architecture.name}"  # It mounts ext4 on NVMe without an initrd.
-    system = debian(name, architecture, f"systemd,dbus,python3,{kernel},{packages}".rstrip(","))
+    system = debian(name, architecture, f"systemd,dbus,{kernel},{packages}".rstrip(","))
     with tempfile.TemporaryDirectory(dir=BUILD) as scratch:
         root = Path(scratch, "root")
         run("cp", "-a", system, root)
@@ -123,11 +141,10 @@ def guest(name: str, architecture: Architecture, packages: str = "") -> Iterator
 
 
 def _install_ringwise(root: Path, architecture: Architecture) -> None:
-    python = next(root.glob("usr/lib/python3.*")).name
-    libraries = root / "opt/ringwise/lib" / python / "site-packages"
-    options = "--no-compile", *wheel_options(root, architecture)
+    libraries = root / f"opt/ringwise/lib/python{VERSION}/site-packages"
+    options = "--no-compile", *wheel_options(architecture)
     pip(sys.executable, "install", *options, "--target", libraries, ROOT, "redis")
-    run(PYTHON, "-m", "compileall", "-q", "-s", root, "-p", "/", libraries)
+    _compile(root, libraries)
     program = (libraries / "bin").rename(root / "opt/ringwise/bin") / "ringwise"
     program.write_text(re.sub(r"^#!.*", "#!/opt/ringwise/bin/python", program.read_text()))
 

@@ -1,6 +1,6 @@
 """The units of deploy/ work under systemd, and Ringwise works on arm64.
 
-    python -m checks.deploy.virtual_machine            needs root on Debian, debootstrap and QEMU
+    python -m checks.deploy.virtual_machine            needs root on Debian, debootstrap, QEMU and micromamba
 
 It boots Debian for arm64 (qemu.py), and runs virtual_machine_guest.py there.
 """

@@ -33,7 +33,7 @@ from ringwise.core.data.keys import BTREE, LSM, BucketIncarnation, first_incarna
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.peers.chunks import encode_rows
 from ringwise.storage.disk import OsDisk
-from ringwise.storage.engines import lsm
+from ringwise.storage.engines import lsm_writers
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.engines.levels import COMPACTION_FILES
 from ringwise.storage.errors import StorageError, WritingEnded
@@ -156,7 +156,7 @@ def flush(machine: Machine, job: Callable[[], None] = lambda: None) -> None:
 
 
 def flush_slowly(machine: Machine) -> None:
-    with patch.object(lsm, "_SLOW_SYNC_S", 0), patch.object(lsm, "_BATCH_ROWS_PER_S", float("inf")):
+    with patch.object(lsm_writers, "_SLOW_SYNC_S", 0), patch.object(lsm_writers, "_BATCH_ROWS_PER_S", float("inf")):
         flush(machine)
 
 

@@ -38,7 +38,8 @@ from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines import btree
 from ringwise.storage.engines.btree import BtreeEngine
 from ringwise.storage.engines.engines import Engines
-from ringwise.storage.engines.lsm import LsmEngine, LsmWriter
+from ringwise.storage.engines.lsm import LsmEngine
+from ringwise.storage.engines.lsm_writers import LsmWriter
 from ringwise.storage.log import commitlog
 from ringwise.storage.memtable.cache import RecordCache
 from ringwise.storage.store import Store, StoreConfig

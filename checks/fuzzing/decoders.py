@@ -189,7 +189,7 @@ def _example(kind: inspect.Type) -> Any:
     """A value of a type. So a new message gets its sample without a change here."""
     match kind:
         case inspect.StructType() | inspect.NamedTupleType():
-            return kind.cls(*(_example(each.type) for each in kind.fields))
+            return kind.cls(**{each.name: _example(each.type) for each in kind.fields})
         case inspect.ListType(item_type=inspect.UnionType() as union):
             return [_example(each) for each in union.types]
         case inspect.ListType() | inspect.SetType() | inspect.VarTupleType():

@@ -56,8 +56,8 @@ def test_every_module_that_decodes_is_in_the_table() -> None:
 
 
 def test_a_crash_behind_a_checksum_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(frame, "MALFORMED", frame.MALFORMED[:1])
-    assert "crash with UnicodeDecodeError" in fuzz.fuzz(DECODERS["peer_frame"](), 3_000).failures
+    monkeypatch.setattr(frame, "MALFORMED", ())
+    assert "crash with ValidationError" in fuzz.fuzz(DECODERS["peer_frame"](), 3_000).failures
 
 
 def test_a_wrong_value_is_found(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -159,7 +159,7 @@ def test_auto_follows_the_limits_of_a_container_but_starts_all_members(
     def summary_of(directory):
         return SimpleNamespace(is_former=False, is_member=int(directory.name[1:]) <= members)
 
-    monkeypatch.setattr("os.sched_getaffinity", lambda _: range(64), raising=False)
+    monkeypatch.setattr("os.process_cpu_count", lambda: 64)
     monkeypatch.setattr(processes, "core_limits", lambda: [cores])
     monkeypatch.setattr(processes, "machine_memory_mb", lambda: memory_mb)
     monkeypatch.setattr(processes, "summary_of", summary_of)

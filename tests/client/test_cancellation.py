@@ -49,7 +49,7 @@ async def storm(cluster: Cluster, calls: int) -> tuple[int, int]:
                     asyncio.get_running_loop().call_later(rng.random() * 0.005, task.cancel)
                 try:
                     await task
-                except (asyncio.CancelledError, RingwiseError):
+                except asyncio.CancelledError, RingwiseError:
                     abandoned += 1
                 except (
                     AttributeError,

@@ -7,7 +7,6 @@ import inspect
 import random
 import subprocess
 import sys
-from typing import TypeVar
 
 import hiredis
 import pytest
@@ -26,11 +25,10 @@ from ringwise.core.glob import matcher
 from ringwise.wire.replies import encode
 from ringwise.wire.resp import RequestParser
 
-T = TypeVar("T")
 NODES = [parse_address(text) for text in ADDRESSES]
 
 
-def exchange(*asked: commands.Command[T], timeout: float = 8.0) -> Exchange[T]:
+def exchange[T](*asked: commands.Command[T], timeout: float = 8.0) -> Exchange[T]:
     return Exchange(asked, Routing(ADDRESSES, random.Random(1)), timeout)
 
 

@@ -158,7 +158,7 @@ def test_a_kill_under_load_loses_no_increment_and_counts_none_twice(cluster: Clu
         while not killed.is_set() or answered[number] < marks[number] + 10:
             try:
                 await counter.increment_once(3)
-            except (UnknownOutcome, QuorumNotReached):
+            except UnknownOutcome, QuorumNotReached:
                 continue
             answered[number] += 1
 

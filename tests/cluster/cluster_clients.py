@@ -15,7 +15,7 @@ from functools import cache
 
 import redis
 from harness.go import GO_BUILD
-from tests.cluster.languages import install, node_folder, python_folder
+from tests.cluster.languages import install, java_class_path, node_folder, python_folder
 
 
 def connect(library, port):
@@ -32,10 +32,7 @@ def program_of(library):
         return ["node", node_folder() / "follow.js", library]
     if library in ("go-redis", "rueidis"):
         return [install(library.removesuffix("-redis"), "go", [*GO_BUILD, "-o", "follower", "./follow"]) / "follower"]
-    jars = "target/dependency/*"
-    maven = ["mvn", "-q", "-B", "dependency:copy-dependencies"]
-    folder = install("java", "mvn", maven, ["javac", "-cp", jars, "Follow.java"])
-    return ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{folder}:{folder / jars}", "Follow", library]
+    return ["java", "-XX:TieredStopAtLevel=1", "-cp", java_class_path(), "Follow", library]
 
 
 @contextmanager

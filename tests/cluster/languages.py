@@ -51,6 +51,14 @@ def python_folder() -> Path:
     return install("python", sys.executable, *([] if is_installed else [pip])) / target
 
 
+def java_class_path() -> str:
+    """Each pom.xml gets its own folder, because Maven would leave the jars of other versions in a shared one."""
+    jars = f"jars-{zlib.crc32((CLIENTS / 'java' / 'pom.xml').read_bytes()):x}"
+    maven = ["mvn", "-q", "-B", "dependency:copy-dependencies", f"-DoutputDirectory={jars}"]
+    folder = install("java", "mvn", maven, ["javac", "--release", "25", "-cp", f"{jars}/*", "Follow.java"])
+    return f"{folder}:{folder / jars}/*"
+
+
 def node_folder() -> Path:
     npm = ["npm", "install", "--no-package-lock", "--no-audit", "--no-fund", "--loglevel=error"]
     return install("node", "npm", npm)

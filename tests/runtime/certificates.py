@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import shutil
+import ssl
 import tempfile
 from datetime import timedelta
 from functools import cache
@@ -29,3 +30,7 @@ def certificates(authority: str = "ours", name: str = "node", trusts: str = "") 
     """The certificates of a node. `trusts`: the authority that it trusts, if not its own."""
     files = directory(authority)
     return Certificates(files / f"{name}.pem", files / f"{name}-key.pem", directory(trusts or authority) / "ca.pem")
+
+
+def trusting() -> ssl.SSLContext:
+    return ssl.create_default_context(cafile=str(directory("ours") / "ca.pem"))

@@ -20,19 +20,18 @@ esac
 @pytest.mark.parametrize(
     ("default", "others", "named", "chosen"),
     [
-        (12, [14], "", 12),
-        (15, [11, 13], "", 13),
-        (9, [11], "", 11),
-        (15, [10], "", None),
+        (14, [], "", 14),
+        (15, [13, 14], "", 14),
+        (11, [14], "", 14),
+        (15, [13], "", None),
         (15, [14], "python3", 15),
-        (9, [14], "python3", None),
+        (13, [14], "python3", None),
     ],
 )
 def test_it_takes_a_supported_python_or_stops_with_advice(tmp_path, default, others, named, chosen):
     for name, minor in {"python3": default, **{f"python3.{minor}": minor for minor in others}}.items():
         (tmp_path / name).write_text(PYTHON.format(real=sys.executable, minor=minor))
         (tmp_path / name).chmod(0o755)
-    (tmp_path / "seq").symlink_to(shutil.which("seq"))
     words = shutil.which("make"), f"{tmp_path}/venv/bin/python", f"VENV={tmp_path}/venv", f"PYTHON={named}"
     done = subprocess.run(words, cwd=ROOT, env={"PATH": str(tmp_path)}, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == ((0, f"made by {chosen}\n") if chosen else (2, ""))

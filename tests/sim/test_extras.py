@@ -71,7 +71,7 @@ def each_cluster_port_has_all_events(patch):
 def only_the_first_owner_publishes_an_expiry(patch):
     patch.setattr(ExpiryEvents, "_has_doubt", lambda *_: False)
     patch.setattr(ExpiryEvents, "_take_due", lambda self: self._kept.clear() or [])
-    patch.setattr(ExpiryEvents, "note_before_change", ExpiryEvents.note)
+    patch.setattr(ExpiryEvents, "note_before_change", lambda self, expiry, _publish: self.note(expiry))
 
 
 def a_repeated_expiry_is_delivered(patch):

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from tests.sim.planted import expect_caught, run_short
 
 from ringwise.core.data.merging import versions
-from ringwise.sim.checks.linearizability import OK, Call, Model, Register, Reply, State, check
+from ringwise.sim.checks.linearizability import OK, Call, Model, Register, Reply, check
 from ringwise.sim.history import Outcome
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.workload import REGISTERS
@@ -173,7 +173,7 @@ COMMANDS: dict[str, tuple[Model[Any], list[str]]] = {
 }
 
 
-def linear_run(
+def linear_run[State: Reply](
     random: Random, model: Model[State], commands: list[str], count: int, values: int, lasts_ms: float, unknown: float
 ) -> list[Call]:
     """Calls that took effect a millisecond apart, each at a random moment between its start and its end.
@@ -223,7 +223,7 @@ def with_wrong_reply(calls: list[Call], random: Random, apart_ms: float = 0) -> 
     return [replace(each, reply=reply) if each is wrong else each for each in calls]
 
 
-def has_order(calls: list[Call], model: Model[State], state: State) -> bool:
+def has_order[State: Reply](calls: list[Call], model: Model[State], state: State) -> bool:
     """Try all orders."""
     if not any(each.outcome == "ok" for each in calls):
         return True

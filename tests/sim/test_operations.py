@@ -302,6 +302,6 @@ def test_the_witness_notices_wrong_dots_of_one_write(mistake: str, form: int, mo
             witness.record_stored(
                 "a", RKEY, dots.write_each(state, [(MEMBER, each) for each in (b"c", b"d", b"e")], covering([]), 2000)
             )
-        except (AssertionError, RecordDamaged):
+        except AssertionError, RecordDamaged:
             return
     assert witness.violations

@@ -14,5 +14,7 @@ needs_compiler = pytest.mark.skipif(not shutil.which("gcc"), reason="needs gcc")
 def build(directory: Path) -> Path:
     """The library for LD_PRELOAD."""
     library = directory / "slow_disk.so"
-    subprocess.run(["gcc", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c"), "-ldl"], check=True)
+    subprocess.run(
+        ["gcc", "-std=gnu23", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c"), "-ldl"], check=True
+    )
     return library

@@ -103,7 +103,7 @@ def test_after_a_power_failure_the_log_has_all_synced_writes(data: st.DataObject
                 log.cut(flushed)
             assert durable <= log.synced <= log.position
             durable = log.synced
-        unsynced = {name: data.draw(st.integers(0, size), name) for name, size in disk.unsynced().items()}
+        unsynced = {name: data.draw(st.integers(0, size), label=name) for name, size in disk.unsynced().items()}
         disk.lose_power(unsynced)
         log, _, replayed = open_log(disk, flushed)
         assert log.position >= durable

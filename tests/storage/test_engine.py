@@ -17,7 +17,7 @@ from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation, key_of, position_of, storage_key
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.engine import Engine
-from ringwise.storage.engines import lsm
+from ringwise.storage.engines import lsm_writers
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.engines.lsm import _META_KEY, LsmEngine, _meta
 from ringwise.storage.errors import EngineDamaged, FlushFailed, ForeignDirectory, ReadFailed, UnknownFormat
@@ -38,7 +38,7 @@ def reopen(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
 
     monkeypatch.setattr("ringwise.storage.engines.engines.is_btree_row", is_btree_row)
     if request.param.endswith("slow syncs"):
-        monkeypatch.setattr(LsmEngine, "flush", lambda engine: lsm.BatchWriter(engine))
+        monkeypatch.setattr(LsmEngine, "flush", lambda engine: lsm_writers.BatchWriter(engine))
 
     def open_() -> Engine:
         if opened:
@@ -407,7 +407,7 @@ def test_a_walk_does_not_fill_the_block_cache(tmp_path: Path) -> None:
 
 
 def test_a_large_flush_has_several_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringwise.storage.engines.lsm._FILE_BYTES", 2_000)
+    monkeypatch.setattr("ringwise.storage.engines.lsm_writers._FILE_BYTES", 2_000)
     engine = LsmEngine(tmp_path)
     records = {storage_key(*row(n)): (b"%d" % n) * 20 for n in range(2_000)}
     flush(engine, records, 9, slice_=100)

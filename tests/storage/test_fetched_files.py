@@ -22,7 +22,7 @@ def key_in(slot):
 @pytest.fixture
 def snapshot(tmp_path, monkeypatch):
     """Has an SSTable for each of four ranges of slots, and a later one that deletes a key in the second."""
-    monkeypatch.setattr("ringwise.storage.engines.lsm._RANGE_BYTES_MIN", 0)
+    monkeypatch.setattr("ringwise.storage.engines.lsm_writers._RANGE_BYTES_MIN", 0)
     flushes = [[(key_in(slot), b"%d" % slot) for slot in range(first, first + 10)] for first in range(0, 40, 10)]
     with closing(Engines(tmp_path / "data")) as engine:
         for position, rows in enumerate([*flushes, [(key_in(15), b"")]], 1):

@@ -168,7 +168,7 @@ def test_a_mangled_batch_is_refused_or_stores_only_intact_rows(seed):
         ingestion = machine.store.begin_ingestion()
         try:
             ingestion.commit(ingestion.prepare(msgspec.msgpack.decode(data, type=RowBatch), 0)(), in_haste=False)
-        except (RecordDamaged, msgspec.DecodeError):
+        except RecordDamaged, msgspec.DecodeError:
             refused += 1
     assert refused and set(machine.live_records().values()) == set(records.values())
 

@@ -136,24 +136,30 @@ const scenarios = {
     return { heard: members.map(({ heard }) => heard.size) };
   },
 
-  async "connect-redis"(clients) {
-    const { RedisStore } = require("connect-redis");
+  // Its client must be node-redis.
+  async "connect-redis"() {
+    // require() refuses this package, and import() ignores NODE_PATH.
+    const { RedisStore } = await import(`${process.env.NODE_PATH}/connect-redis/dist/connect-redis.js`);
+    const { createClient } = require("redis");
+    const clients = await Promise.all([...urls, ...urls].map((url) => createClient({ url }).connect()));
     const stores = clients.map((client) => new RedisStore({ client }));
     const wander = async (_, number) => {
       for (const store of stores) {
-        const session = (await store.get(`user${number}`, (_, found) => found)) ?? { cookie: {}, visits: 0 };
+        const session = (await store.get(`user${number}`)) ?? { cookie: {}, visits: 0 };
         await store.set(`user${number}`, { ...session, visits: session.visits + 1 });
       }
     };
     await together(wander, stores, 2);
     await stores[1].destroy("user0");
-    return { visits: (await stores[2].all((_, all) => all)).map((session) => session.visits) };
+    const sessions = await stores[2].all();
+    await Promise.all(clients.map((client) => client.close()));
+    return { visits: sessions.map((session) => session.visits) };
   },
 
   async "rate-limit-redis"(clients) {
     const { RedisStore } = require("rate-limit-redis");
     const stores = clients.map((client) => new RedisStore({ sendCommand: (...line) => client.call(...line) }));
-    for (const store of stores) store.init({ windowMs: 600_000 });
+    for (const store of stores) await store.init({ windowMs: 600_000 });
     const hits = await together(async (store) => (await store.increment("ada")).totalHits, stores, 10);
     return { distinct: new Set(hits).size, total: (await stores[1].get("ada")).totalHits };
   },

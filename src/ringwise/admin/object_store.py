@@ -16,14 +16,13 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from queue import Full, Queue
-from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple, cast
 
 from ringwise.runtime.settings import StartError
 
 if TYPE_CHECKING:
     from obstore.store import S3Store
 
-T = TypeVar("T")
 
 SCHEME = "s3://"
 PART_BYTES_MIN = 8 * 1024 * 1024
@@ -134,7 +133,7 @@ class ObjectStore:
             kind = ObjectMissing if isinstance(error, FileNotFoundError) else StoreError
             raise kind(f"{self.url}: {told[1].rstrip('.') if told else text}; {_SETTINGS}") from error
 
-    def _repeated(self, request: Callable[[], T]) -> T:
+    def _repeated[T](self, request: Callable[[], T]) -> T:
         """Runs a request, and repeats it for up to PATIENCE_S while its connection breaks.
 
         obstore has retries of its own, but not for a listing whose reply breaks off, nor for a deletion that gets no reply.

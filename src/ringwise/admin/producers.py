@@ -12,16 +12,13 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from multiprocessing.connection import Connection
-from typing import Any, TypeVar
-
-A = TypeVar("A")
-T = TypeVar("T")
+from typing import Any
 
 _DIED = "a process of this command has died; has the machine run out of memory?"
 
 
 @contextmanager
-def in_a_process(function: Callable[[A], Iterable[T]]) -> Iterator[Callable[[A], Iterable[T]]]:
+def in_a_process[A, T](function: Callable[[A], Iterable[T]]) -> Iterator[Callable[[A], Iterable[T]]]:
     """Starts a process for the `with` block, and provides a stand-in for the generator function `function` that runs it
     there.
 

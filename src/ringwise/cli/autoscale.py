@@ -17,11 +17,11 @@ from ringwise.admin.autoscaling.provider import Provider
 from ringwise.admin.node_client import NodeClient
 from ringwise.admin.supervision.dev_layout import DIRECTORY
 from ringwise.cli.node_options import at_node
-from ringwise.cli.options import FOLDER, F, as_json
+from ringwise.cli.options import FOLDER, as_json
 from ringwise.runtime.settings import StartError
 
 
-def _number(name: str, default: float, text: str) -> Callable[[F], F]:
+def _number[F: Callable[..., object]](name: str, default: float, text: str) -> Callable[[F], F]:
     return click.option(name, type=click.FloatRange(0, min_open=True), metavar="NUMBER", default=default, help=text)
 
 

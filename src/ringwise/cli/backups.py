@@ -94,7 +94,7 @@ def choices_at(source: Path | str) -> str:
     """Returns what the operator can do if the backup that `source` leads to lacks some members."""
     try:
         catalog = catalog_at(source)
-    except (click.ClickException, StoreError):
+    except click.ClickException, StoreError:
         # It is one backup or an archive. The refusal matters more than the list.
         catalog = []
     return _choices(sorted(catalog, key=lambda each: recency(each.name)))

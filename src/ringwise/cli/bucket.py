@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -15,8 +15,6 @@ from ringwise.cli.options import as_json
 from ringwise.cli.output import aligned, confirm, print_json, print_result, size_text
 from ringwise.core.cluster.copies import least_copies, parse_copies
 
-F = TypeVar("F", bound=Callable[..., object])
-
 COLUMNS = ("bucket", "n", "r", "w", "policy", "ttl", "cache_ms", "engine", "flushes")
 MEMORY_COLUMNS = ("max_mb", "eviction", "log")
 USAGE_COLUMNS = ("keys", "bytes", "requests")
@@ -27,7 +25,7 @@ def bucket() -> None:
     """Manage buckets, which are like Redis's databases, but have names and rules of their own."""
 
 
-def _rules(command: F) -> F:
+def _rules[F: Callable[..., object]](command: F) -> F:
     """Adds the options for the rules of a bucket, such as --n and --ttl, to a command."""
     for option in (
         click.option(

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -15,8 +15,6 @@ from ringwise.admin.node_client import CallError, NodeClient, NodeError
 from ringwise.core.cluster.document import Document, Member, TopologyTooNew
 from ringwise.core.cluster.formats import FORMAT
 from ringwise.core.cluster.ring import SLOTS
-
-T = TypeVar("T")
 
 POLL_S = 0.1
 TIMEOUT_S = 30.0
@@ -92,7 +90,7 @@ def clients_of(document: Document, node: NodeClient) -> dict[Member, NodeClient]
     return {each: NodeClient(each.public_host, each.cluster_port or each.port, node.credentials) for each in members}
 
 
-def patiently(request: Callable[[], T]) -> T:
+def patiently[T](request: Callable[[], T]) -> T:
     """Calls `request`, and returns its result. While the node answers TRYAGAIN, it repeats the call for up to BUSY_S. Other
     errors are raised at once.
     """

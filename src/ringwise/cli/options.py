@@ -5,11 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
-
-F = TypeVar("F", bound=Callable[..., object])
 
 as_json = click.option("--json", "as_json", is_flag=True, help="For programs.")
 
@@ -79,7 +77,7 @@ def command_line(options: Iterable[click.Parameter], values: Mapping[str, object
     return words
 
 
-def protecting(command: F) -> F:
+def protecting[F: Callable[..., object]](command: F) -> F:
     """Adds the options --password-file, --admin-password-file and --tls-… to a command that starts a node."""
     password_file = click.option(
         "--password-file",

@@ -5,14 +5,12 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Iterable, Sequence
-from typing import TypeVar
 
 import click
 import msgspec
 
 from ringwise.admin.sizes import size_text as size_text
 
-T = TypeVar("T")
 _RAW_IN_JSON = re.compile(rb"\x7f|\xc2[\x80-\x9f]")  # control characters that the encoder does not escape
 
 
@@ -20,7 +18,7 @@ def print_json(value: object) -> None:
     click.echo(escaped_json(msgspec.json.format(msgspec.json.encode(value), indent=2)))
 
 
-def print_result(as_json: bool, value: T, for_people: str | Callable[[T], None]) -> None:
+def print_result[T](as_json: bool, value: T, for_people: str | Callable[[T], None]) -> None:
     """Prints `value` as JSON if `as_json` is true. Otherwise it prints the text `for_people`, or calls that function with the
     value.
     """

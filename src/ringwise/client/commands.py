@@ -9,14 +9,13 @@ import operator
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import hiredis
 
 from ringwise.client import errors
 from ringwise.client.results import Reply, Sibling, Written
 
-T = TypeVar("T")
 Text = str | bytes
 
 TTL_S_MAX = 10_000_000_000  # some 300 years, as over HTTP; what is longer is a mistake in the unit
@@ -31,7 +30,7 @@ pack: Callable[[tuple[bytes, ...]], bytes] = hiredis.pack_command  # type: ignor
 
 
 @dataclass(frozen=True, slots=True)
-class Command(Generic[T]):
+class Command[T]:
     """One request: its bytes, whether it writes, and how its reply becomes a result."""
 
     wire: bytes
@@ -101,7 +100,7 @@ def milliseconds(ttl: float) -> bytes:
     return b"%d" % max(1, round(ttl * 1000))
 
 
-def request(
+def request[T](
     arguments: tuple[bytes, ...],
     level: str | None,
     write: bool,

@@ -19,21 +19,19 @@ Rules
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ringwise.client import errors
 from ringwise.client.commands import Command
 from ringwise.client.errors import RingwiseError
 from ringwise.client.routing import Address, Routing
 
-T = TypeVar("T")
-
 ROUNDS = 3
 # The next calls avoid a node that was silent for so long. A shorter timeout says nothing about the node.
 SILENT_S = 0.5
 
 
-class Exchange(Generic[T]):
+class Exchange[T]:
     """The commands of one call, with their outcomes so far. It decides which node is asked next, and which commands are sent
     again.
     """

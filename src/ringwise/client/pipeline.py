@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TypeVar
 
 from ringwise.client.commands import Command
 from ringwise.client.errors import PartialFailure, RingwiseError
 from ringwise.client.exchange import Exchange
 from ringwise.client.results import Reply, Sibling, Written
-
-T = TypeVar("T")
-K = TypeVar("K")
 
 # A client and a node that each wait for the other to read would wait for ever. So a batch fits into the buffers of sockets, or
 # its replies are short.
@@ -20,7 +16,7 @@ BATCH_BYTES = 256 * 1024
 MERGES_MAX = 8  # merges in one `get`; a key that still has siblings after so many is written all the time
 
 
-def batches(commands: Sequence[Command[T]]) -> Iterator[list[Command[T]]]:
+def batches[T](commands: Sequence[Command[T]]) -> Iterator[list[Command[T]]]:
     batch: list[Command[T]] = []
     size = 0
     for command in commands:
@@ -34,7 +30,7 @@ def batches(commands: Sequence[Command[T]]) -> Iterator[list[Command[T]]]:
         yield batch
 
 
-def single_result(exchange: Exchange[T]) -> T:
+def single_result[T](exchange: Exchange[T]) -> T:
     """Returns the result of an exchange that has one command, or raises that command's error."""
     outcome = exchange.outcomes[0]
     if isinstance(outcome, RingwiseError):
@@ -42,7 +38,7 @@ def single_result(exchange: Exchange[T]) -> T:
     return outcome
 
 
-def results_by_key(keys: Sequence[K], outcomes: Sequence[T | RingwiseError]) -> dict[K, T]:
+def results_by_key[K, T](keys: Sequence[K], outcomes: Sequence[T | RingwiseError]) -> dict[K, T]:
     """Returns a dict from each key to its result. Raises PartialFailure if any outcome is an error."""
     results: dict[K, T] = {}
     failed: dict[K, RingwiseError] = {}

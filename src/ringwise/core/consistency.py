@@ -79,7 +79,7 @@ class Level(msgspec.Struct, frozen=True):
         msgspec.structs.force_setattr(self, "code", code)
 
     @classmethod
-    def parse(cls, text: bytes) -> "Level":
+    def parse(cls, text: bytes) -> Level:
         """Returns the level with this name, such as `quorum` or `r=1,w=3`, in any letter case. Raises UnknownLevel if there
         is none.
         """
@@ -99,7 +99,7 @@ class Level(msgspec.Struct, frozen=True):
         return cls(r=int(r or MAJORITY), w=int(w or MAJORITY), repair=False, name=name)
 
     @classmethod
-    def of(cls, r: bytes, w: bytes) -> "Level":
+    def of(cls, r: bytes, w: bytes) -> Level:
         """Returns the level that reads as `r` and writes as `w`. Each of the two is a number or the name of a level.
 
         The result is sloppy only if `r` and `w` both name sloppy levels. Raises UnknownLevel if a name is unknown, or only

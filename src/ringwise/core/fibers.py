@@ -17,14 +17,12 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from typing import Any, TypeAlias, TypeVar, TypeVarTuple, cast
+from typing import Any, TypeAlias, cast
 
 from greenlet import getcurrent, greenlet
 
 from ringwise.core.errors import Failure
 
-K = TypeVar("K")
-Ts = TypeVarTuple("Ts")
 Work: TypeAlias = Callable[[], None]
 Watcher: TypeAlias = Callable[[], Work | None]  # is called before each wait of a fiber, and its result afterwards
 
@@ -65,7 +63,7 @@ class Fibers:
         self._idle: list[Fiber] = []
         self._maker: greenlet | None = None
 
-    def start(self, work: Callable[[*Ts], object], *arguments: *Ts) -> None:
+    def start[*Ts](self, work: Callable[[*Ts], object], *arguments: *Ts) -> None:
         """Runs `work` on a fiber, and returns as soon as `work` ends or waits for the first time.
 
         If `work` raises an exception before it waits, this call raises it. After a wait, the call that has resumed the fiber
@@ -193,7 +191,7 @@ def wait(request: Callable[[Callable[..., None]], object]) -> Any:
     return future.get()
 
 
-def wait_for_each(
+def wait_for_each[K](
     request: Callable[[K, Callable[..., None]], object],
     items: Collection[K],
     at_once: int,

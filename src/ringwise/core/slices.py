@@ -14,13 +14,9 @@ from contextvars import Context
 from functools import partial
 from itertools import chain, islice
 from math import inf
-from typing import TypeVar, TypeVarTuple
 
 from ringwise.core.fibers import Work, current, wait
 from ringwise.core.timers import SOON, Signal
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 SLICE_MS = 20.0  # for each `go_on`, and each of these: work that has not paused, that has paused once, and that goes on
 FIRST_SLICE_MS_MIN = 2.0  # work that has paused once shares its time, so short work does not wait behind each long one
@@ -44,7 +40,7 @@ def pause() -> None:
         fiber.slices.check()
 
 
-def beside_the_loop(work: Callable[[], T], is_long: bool = True) -> T:
+def beside_the_loop[T](work: Callable[[], T], is_long: bool = True) -> T:
     """Calls `work`, and returns its result.
 
     Within `Slices.run`, a worker thread makes the call while the calling fiber waits, so the event loop stays free. Elsewhere
@@ -67,7 +63,7 @@ def beside_the_loop(work: Callable[[], T], is_long: bool = True) -> T:
     return outcome
 
 
-def parts(items: Iterable[T], at_once: int = 0) -> Iterator[Iterable[T]]:
+def parts[T](items: Iterable[T], at_once: int = 0) -> Iterator[Iterable[T]]:
     """Yields the items in parts of `at_once`, by default PACED_AT_ONCE, and lets other work run between two parts.
 
     Each part has to be used up before the next one is taken.
@@ -80,12 +76,12 @@ def parts(items: Iterable[T], at_once: int = 0) -> Iterator[Iterable[T]]:
         yield chain((first,), islice(left, count - 1))
 
 
-def paced(items: Iterable[T], at_once: int = 0) -> Iterator[T]:
+def paced[T](items: Iterable[T], at_once: int = 0) -> Iterator[T]:
     """Returns an iterator over the items that lets other work run after every `at_once` of them, by default PACED_AT_ONCE."""
     return chain.from_iterable(parts(items, at_once))
 
 
-def paced_if_many(items: Collection[T]) -> Iterable[T]:
+def paced_if_many[T](items: Collection[T]) -> Iterable[T]:
     """Returns the items as they are if they are few, and otherwise an iterator that lets other work run from time to time."""
     # hot path
     return paced(items) if len(items) > PACED_AT_ONCE else items
@@ -107,7 +103,7 @@ class Slices:
         self._left_ms = SLICE_MS  # of the present slice
         self.wanted = Signal()  # asks for `go_on`, to resume paused work or to refill the time
 
-    def run(self, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
+    def run[*Ts, T](self, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
         """Runs `work` on the present fiber, allows it to pause between time slices, and returns its result.
 
         Afterwards, the fiber's `is_long` tells whether the work has called `pause`, or has used up a slice.

@@ -18,12 +18,8 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 from itertools import count, takewhile
 from math import inf
-from typing import Generic, TypeVar
 
 from ringwise.core.turn_clock import TurnClock
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 SOON = 0.0  # as a deadline: in the next run. Infinity: not until the timer is set again
 
@@ -51,7 +47,7 @@ class Timers:
         self._keep(timer := Timer(self, call), signals)
         return timer
 
-    def watch(
+    def watch[K, V](
         self, table: dict[K, V], first_ms: float, check: Callable[[V], float], *signals: Signal
     ) -> Deadlines[K, V]:
         """Returns a timer that calls `check` for each value that stays in `table` for about `first_ms`.
@@ -177,7 +173,7 @@ class Timer:
         self.at(self.call())
 
 
-class Deadlines(Timer, Generic[K, V]):
+class Deadlines[K, V](Timer):
     """A timer that checks the entries of a table, such as unanswered requests, when each is due.
 
     Most entries leave before it runs, and cost it nothing. The others get a deadline of their own. New entries are found at

@@ -175,7 +175,7 @@ def _check_protection(settings: Settings) -> None:
         return
     try:
         addresses = listening_addresses(settings.host)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return  # `check_ports` fails with the reason
     if not all(map(_is_loopback, addresses)):
         raise StartError(

@@ -50,7 +50,7 @@ def check_move(whole: Path, addresses: Mapping[Path, tuple[str, int]]) -> None:
 def _document_in(directory: Path) -> Document | None:
     try:
         return saved_document((directory / TOPOLOGY_FILE).read_bytes())
-    except (OSError, PaxosStateDamaged, TopologyDamaged, TopologyTooNew):  # The node does not start, and says why.
+    except OSError, PaxosStateDamaged, TopologyDamaged, TopologyTooNew:  # The node does not start, and says why.
         return None
 
 

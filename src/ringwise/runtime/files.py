@@ -50,6 +50,6 @@ def raise_file_limit() -> int:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
             return wanted
-        except (OSError, ValueError):  # macOS calls the hard limit infinite, and refuses more than kern.maxfilesperproc
+        except OSError, ValueError:  # macOS calls the hard limit infinite, and refuses more than kern.maxfilesperproc
             wanted //= 2
     return soft if soft != resource.RLIM_INFINITY else wanted

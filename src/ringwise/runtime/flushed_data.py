@@ -19,7 +19,6 @@ from contextlib import suppress
 from functools import partial
 from math import ceil
 from pathlib import Path
-from typing import TypeVar
 
 from msgspec import structs
 
@@ -48,8 +47,6 @@ from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import Engine
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.store import Store
-
-T = TypeVar("T")
 
 PAUSE_S = 15.0  # Small flushes that follow a snapshot within this time share the next one.
 SMALL_BYTES = 16 * MEBIBYTE
@@ -450,7 +447,7 @@ class FlushedData:
         await self._run(partial(make_durable, snapshot, None))
         return True
 
-    async def _run(self, work: Callable[[], T], *, after_flush: bool = False) -> T:
+    async def _run[T](self, work: Callable[[], T], *, after_flush: bool = False) -> T:
         """Runs `work` in a thread, and returns its result. With `after_flush`, it runs when the engines have all writes so
         far.
         """

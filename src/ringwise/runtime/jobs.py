@@ -13,7 +13,6 @@ import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -47,8 +46,6 @@ from ringwise.storage.integrity.verification import Verification, open_to_read
 from ringwise.storage.reclaim import slots_of_a_job
 from ringwise.storage.store import Store
 from ringwise.storage.volume import volume_of
-
-T = TypeVar("T")
 
 HOLD_S = 60.0  # The command has so long to reach all members. If it has died, the node then deletes records again.
 PAUSE_S = 15.0  # The steps on groups stay paused for at most so long.
@@ -439,7 +436,7 @@ class NodeJobs:
             job.slot = verification.slot
             await asyncio.sleep(pause_s)
 
-    async def _run(self, work: Callable[[], T], *, after_flush: bool = False) -> T:
+    async def _run[T](self, work: Callable[[], T], *, after_flush: bool = False) -> T:
         """Runs `work` in a thread, and returns its result.
 
         With `after_flush`, it runs when the engines have all writes so far, and before the next flush of the memtable.

@@ -28,6 +28,9 @@ from ringwise.server.connection.transport import OPEN, RESET, SHUT
 BACKLOG = 1024
 ACCEPTS_MAX = 64  # in one turn, so that many new connections do not hold up the others
 ACCEPT_PAUSE_S = 0.1  # after `accept` has failed for want of files; to repeat it at once would use all processor time
+# The first size is enough for most pipelines. A connection that fills its reads gets larger ones.
+READ_BYTES_MIN = 16 * 1024
+TURN_READ_BYTES_MAX = 256 * 1024  # from all clients that send much, and as much from the others
 
 
 @cache
@@ -97,7 +100,7 @@ class Acceptor:
             except BlockingIOError:
                 self._empty_ms[listener] = now_ms
                 return
-            except (InterruptedError, ConnectionAbortedError):
+            except InterruptedError, ConnectionAbortedError:
                 continue
             except OSError as error:
                 log.warning("accept_failed", reason=error)

@@ -46,7 +46,7 @@ class TlsSocket(ssl.SSLSocket):
                 if len(part) < RECORD_BYTES_MAX:
                     break
                 size -= len(part)
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except ssl.SSLWantReadError, ssl.SSLWantWriteError:
             if not parts:
                 raise BlockingIOError from None
         return b"".join(parts)
@@ -58,7 +58,7 @@ class TlsSocket(ssl.SSLSocket):
         """
         try:
             return super().send(data)
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except ssl.SSLWantReadError, ssl.SSLWantWriteError:
             raise BlockingIOError from None
 
     def close(self) -> None:
@@ -98,7 +98,7 @@ class TlsAuthenticator:
                     self.binding = hashlib.sha256(other + own if self._object.server_side else own + other).digest()
             while part := self._object.read(RECORD_BYTES_MAX):
                 parts.append(part)
-        except (ssl.SSLWantReadError, ssl.SSLZeroReturnError):
+        except ssl.SSLWantReadError, ssl.SSLZeroReturnError:
             pass
         except ssl.SSLError as error:
             raise NotAMember(reason_of(error)) from error

@@ -11,15 +11,13 @@ from collections import deque
 from collections.abc import Callable
 from queue import SimpleQueue
 from threading import Thread
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 # The sync of the log, a flush, two computations, a walk, a compaction and a backup: none of them waits behind the others.
 THREADS = 7
 
 
-async def result_of(
+async def result_of[T](
     submit: Callable[[Callable[[], T], Callable[[T | BaseException], None]], None], work: Callable[[], T]
 ) -> T:
     """Runs `work` in a worker's thread through `submit`, and returns its result or raises its exception."""
@@ -56,7 +54,7 @@ class ThreadWorker:
         self._idle = asyncio.Event()
         self._idle.set()
 
-    def submit(self, work: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, work: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         self._pending += 1
         self._idle.clear()
         self._jobs.put((work, done))

@@ -32,7 +32,6 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from ringwise.sim.copies import run_copies
 from ringwise.sim.crash_points import CHANGES, CrashPoint, crash_points, run_point
@@ -48,8 +47,6 @@ from ringwise.sim.undo import run_undo
 UNCOUNTED_SHARE_MAX = 0.1  # A run fails if more histories have too few operations, faults or acknowledgements.
 GARBAGE_MIN = 200_000  # The garbage collector runs after so many allocations.
 SOURCE = Path(__file__).parent.parent
-
-T = TypeVar("T")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -157,7 +154,7 @@ def run_crash_points(every: int, jobs: int, notes: Path | None) -> int:
     return 1 if failing else 0
 
 
-def run_all(
+def run_all[T](
     history: Callable[[T], Report], items: Sequence[T], jobs: int, notes: Path | None, options: str
 ) -> list[Report]:
     """Runs the history of each item in `jobs` processes, prints the new reports, and returns the reports of all items.

@@ -48,7 +48,7 @@ class TornDisk:
         self.fail_appends = False
         self.fail_syncs = False
 
-    def open_append(self, name: str) -> "TornFile":
+    def open_append(self, name: str) -> TornFile:
         self._removed.clear()
         return TornFile(self, self._files.setdefault(name, _Content()))
 
@@ -104,7 +104,7 @@ class TornDisk:
 
     # Faults.
 
-    def copy_from(self, other: "TornDisk") -> None:
+    def copy_from(self, other: TornDisk) -> None:
         """Makes this disk a snapshot of a whole file system, so the fingerprints of its files stay the same."""
         self._files = {name: _Content(bytes(each.bytes), len(each.bytes)) for name, each in other._files.items()}
         self._replacements = dict(other._replacements)

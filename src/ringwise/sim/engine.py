@@ -141,7 +141,7 @@ class ModelEngine:
     def take_memory(self, spare_bytes: int) -> int:
         return 0
 
-    def flush(self) -> "ModelWriter":
+    def flush(self) -> ModelWriter:
         return ModelWriter(self, self._medium)
 
     def busy(self) -> bool:

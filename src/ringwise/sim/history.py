@@ -79,7 +79,7 @@ class Operation:
             self.outcome = "ok"
             self.reply = reply
 
-    def shares_owners(self, other: "Operation") -> bool:
+    def shares_owners(self, other: Operation) -> bool:
         """Returns whether the quorums of both operations are counted among the same owners.
 
         That is so if both count in the same data centre or in the whole cluster, or if either needs a majority in every data
@@ -87,7 +87,7 @@ class Operation:
         """
         return self.datacenter == other.datacenter or not {self.level, other.level}.isdisjoint(("each_quorum", "all"))
 
-    def meets(self, write: "Operation") -> bool:
+    def meets(self, write: Operation) -> bool:
         """Returns whether the read quorum of this operation must overlap with the quorum of the write (R + W > N)."""
         return self.r + write.w > N and self.shares_owners(write)
 
@@ -100,7 +100,7 @@ class Operation:
         """Returns all values that the reply shows: the siblings, and the result if there is one."""
         return self.siblings if self.result is None else [*self.siblings, self.result]
 
-    def before(self, other: "Operation") -> bool:
+    def before(self, other: Operation) -> bool:
         """Returns whether this operation was acknowledged before `other` was sent."""
         return self.outcome == "ok" and self.ended_ms < other.began_ms
 

@@ -5,7 +5,7 @@ time, and the clocks stand still until `pass_time`. A history has the same nodes
 """
 
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -22,10 +22,8 @@ from ringwise.sim.nodes import EPOCH_MS, build_node
 if TYPE_CHECKING:  # `make cost` also runs this file in the last release, whose modules have other names.
     from ringwise.core.local.interface import Store
 
-S = TypeVar("S", bound="Store")
 
-
-class LockstepCluster(ABC, Generic[S]):
+class LockstepCluster[S: "Store"](ABC):
     """A cluster of real nodes in one process, whose turns, messages and clocks move only when a test moves them.
 
     All members are linked. `links[a, b]` carries the requests from a to b, and `back[a, b]` carries the answers.

@@ -238,8 +238,8 @@ class MixedSimulation(Simulation):
         for operation in operations:
             by_key[operation.key].append(operation)
         violations: dict[bytes, Violation] = {}
-        # S7: dropped hints make owners evict whole slots, and so does a start without the log. A restore takes no rare copies.
-        may_evict = self._evicts or self.scenario.hints_max < KEYS or not self._is_logged or cluster is not self.cluster
+        # S7: dropped hints make owners evict whole slots, and so does a start without the log.
+        may_evict = self._evicts or self.scenario.hints_max < KEYS or not self._is_logged
         members = self._rng.sample(cluster.members, len(cluster.members))
         for machine in {machine.datacenter: machine for machine in members}.values():
             readings: dict[bytes, Operation] = {}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from functools import cache
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ringwise.core.cluster.document import BucketRules, Document, Member
 from ringwise.core.cluster.document_changes import first_document, form, join
@@ -21,7 +21,6 @@ if TYPE_CHECKING:  # `make cost` also runs this file in the last release, whose 
     from ringwise.core.local.interface import Store
     from ringwise.core.replication.merge_functions import Merger
 
-N = TypeVar("N", bound=Node)
 
 EPOCH_MS = 1_700_000_000_000  # the wall clocks show this at the start
 
@@ -48,7 +47,7 @@ def document_of(
     return document
 
 
-def build_node(
+def build_node[N: Node](
     kind: type[N],
     member: Member,
     topology: Topology,

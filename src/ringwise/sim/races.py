@@ -34,7 +34,7 @@ class Game(NamedTuple):
     first: str = ""  # a step that prepares the keys
     level: str = ""  # If set, the race needs this level, counted over all data centres.
 
-    def with_steps(self, *more: str) -> "Game":
+    def with_steps(self, *more: str) -> Game:
         return self._replace(steps=self.steps + more)
 
 

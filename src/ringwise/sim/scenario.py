@@ -49,7 +49,7 @@ class Scenario:
     faults: tuple[str, ...] = ()  # the kinds of faults (sim/nemesis.py); empty: all
 
     @staticmethod
-    def draw(seed: int, rng: random.Random, nodes_min: int = 0) -> "Scenario":
+    def draw(seed: int, rng: random.Random, nodes_min: int = 0) -> Scenario:
         small = rng.random() < 0.5
         mix = MIXES[seed % len(MIXES)]
         scenario = Scenario(
@@ -74,7 +74,7 @@ class Scenario:
             return scenario
         return replace(scenario, nodes=max(nodes_min, rng.choice((3, 4))), spares=rng.choice((1, 2)))
 
-    def in_datacenters(self, seed: int) -> "Scenario":
+    def in_datacenters(self, seed: int) -> Scenario:
         """Returns this scenario spread over two data centres, or over three for one seed in eleven. Each has at least three
         nodes.
         """
@@ -82,7 +82,7 @@ class Scenario:
         mix = replace(self.mix, levels=DATACENTER_LEVELS)
         return replace(self, datacenters=count, nodes=3 * count + min(1, self.nodes - 3), mix=mix)
 
-    def on_machines(self, seed: int) -> "Scenario":
+    def on_machines(self, seed: int) -> Scenario:
         """Returns this scenario on three hosts with two or three processes each, or on four hosts with two, as the seed
         chooses.
         """

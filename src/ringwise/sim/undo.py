@@ -9,6 +9,7 @@ The seed chooses the mode. checks/undo.py has what must hold.
 import random
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
 from itertools import count
@@ -99,11 +100,13 @@ class UndoSimulation(Simulation):
         self._changes: list[Change] = []
         self._numbers = count()
         self._unanswered = 0
+        self._copies = ExitStack()  # A killed node does not close its own.
         self._flush = Flush(inf, inf)
         self._without_flush = rng.choice([None, rng.choice(self.cluster.machines)])  # It has erased its snapshot.
 
     def run(self) -> None:
         with (
+            self._copies,
             small_ring(),
             small_trees(300),
             patch.object(writer, "STAGED_FROM_BYTES", 600),
@@ -218,7 +221,7 @@ class UndoSimulation(Simulation):
 
         def begin(member: bytes, order: Order) -> None:
             machine, node = working[member]
-            copies = MergedCopies(order, member, machine.kept_flush.opened)
+            copies = self._copies.enter_context(closing(MergedCopies(order, member, machine.kept_flush.opened)))
             orders[machine] = order, node.undo.start(order, copies, why_stop)
 
         head = FLUSH, before.encode(), before.bucket(0).prefix, keepers

@@ -8,9 +8,7 @@ pieces run at once.
 import random
 from collections import deque
 from collections.abc import Callable
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 THREADS = 4  # as many as the worker of `runtime` has
 
@@ -41,7 +39,7 @@ class VirtualWorker:
     def idle(self) -> bool:
         return not self._running and not self._queue
 
-    def submit(self, work: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, work: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         if self._running < THREADS:
             self._start(work, done)
         else:

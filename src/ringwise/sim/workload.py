@@ -139,7 +139,7 @@ DELETIONS = Mix(
 class Client:
     """A simulated Redis client that sends random commands, and records their replies in the history."""
 
-    def __init__(self, number: int, workload: "Workload", rng: random.Random) -> None:
+    def __init__(self, number: int, workload: Workload, rng: random.Random) -> None:
         self.number = number
         self.open: deque[list[Operation]] = deque()  # by command, in the order in which they were sent
         self._replies = hiredis.Reader()

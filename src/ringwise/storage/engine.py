@@ -10,7 +10,7 @@ the simulator's `ModelEngine` implement this interface, and pass the same tests.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.storage.bulk.wanted_rows import WantedRows
@@ -19,7 +19,6 @@ from ringwise.storage.integrity.damage import Damage
 from ringwise.storage.pages.reader import PageReader
 from ringwise.storage.walks.record_page import RecordPage
 
-T = TypeVar("T")
 Pairs = list[tuple[bytes, bytes]]  # (storage key, record)
 
 READ_BYTES = 16 * 1024 * 1024  # A call of an engine may stop reading when its records take so many bytes.
@@ -29,7 +28,7 @@ SUMMARY_KEYS = b"\xfe"  # the first byte of the keys of summaries/rows.py, which
 class Worker(Protocol):
     """Runs slow work beside the event loop. The loop then calls `done` with the result or the exception."""
 
-    def submit(self, work: Callable[[], T], done: Callable[[T | BaseException], None]) -> None: ...
+    def submit[T](self, work: Callable[[], T], done: Callable[[T | BaseException], None]) -> None: ...
 
 
 class FlushWriter(Protocol):

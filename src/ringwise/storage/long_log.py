@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from itertools import pairwise
-from typing import Any, TypeVar
+from typing import Any
 
 from ringwise.storage.disk import Disk, File, OsDisk
 from ringwise.storage.engine import Engine
@@ -27,8 +27,6 @@ from ringwise.storage.errors import FlushFailed
 from ringwise.storage.log.commitlog import read_log, segments_of
 from ringwise.storage.pages.reader import Fork
 from ringwise.storage.store import UNFLUSHED_ROOM_SHARE, Store
-
-T = TypeVar("T")
 
 
 def shorten_log(disk: OsDisk, open_engine: Callable[[], Engines], writes_pages: bool) -> None:
@@ -84,7 +82,7 @@ class _Jobs:
     def __init__(self) -> None:
         self.jobs: deque[tuple[Callable[[], Any], Callable[[Any], None]]] = deque()
 
-    def submit(self, work: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, work: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         self.jobs.append((work, done))
 
     def run(self) -> None:

@@ -19,7 +19,6 @@ from functools import partial
 from itertools import chain
 from operator import countOf
 from threading import get_ident
-from typing import TypeVar
 
 from ringwise.core.budget import Budget
 from ringwise.core.data.collections.head import after_flush
@@ -56,8 +55,6 @@ from ringwise.storage.summaries.catch_up import ReplayedRows
 from ringwise.storage.summaries.expired import NOTE_BYTES
 from ringwise.storage.summaries.scrub import Scrub
 from ringwise.storage.summaries.summaries import SETTLE_RUN, UNSETTLED_MAX
-
-T = TypeVar("T")
 
 REPLAY_FACTOR = 3  # the log has at most so many times the memtable's size before a flush
 REVISIONS_SHARE = 0.1  # of the memtable's size, for the revisions that all collections of a flush keep
@@ -243,11 +240,11 @@ class Store(Records, StoreLog):
         self._share_cache()
         self._resize_caches()
 
-    def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
+    def compute[T](self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Runs a job in a worker, and then calls `then` on the event loop with its result or its exception."""
         self._worker.submit(job, then)
 
-    def read_pages(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
+    def read_pages[T](self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         self._readers.submit(partial(self._engine.pages.in_turn, job), then)
 
     def set_live_buckets(
@@ -328,7 +325,7 @@ class Store(Records, StoreLog):
         counts = {prefix: self._summaries.counts(prefix, b"") for prefix in self._summaries.live}
         return {prefix: each.size_bytes for prefix, each in counts.items() if each is not None}
 
-    def checkpoint(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
+    def checkpoint[T](self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Requests a flush of all writes so far, after which a worker runs `job`. No other flush begins while the job runs.
 
         `then` gets the job's result, the job's exception, or the error of the flush.

@@ -9,12 +9,10 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from io import BytesIO
-from typing import Generic, TypeAlias, TypeVar
+from typing import TypeAlias
 
 import msgspec
 from xxhash import xxh32, xxh32_intdigest
-
-T = TypeVar("T")
 
 _HEADER = struct.Struct(">II")
 _HEADER_BYTES = _HEADER.size
@@ -61,7 +59,7 @@ class LargeFrame:
 Frame: TypeAlias = bytes | LargeFrame
 
 
-class FrameReader(Generic[T]):
+class FrameReader[T]:
     """Cuts a stream of bytes into messages. `decode` raises one of MALFORMED for an invalid body."""
 
     def __init__(self, decode: Callable[[bytes | memoryview], T], frame_bytes_max: int = FRAME_BYTES_MAX) -> None:

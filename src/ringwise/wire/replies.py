@@ -101,11 +101,11 @@ class Pieces:
     stored_bytes: int = 0  # the least size of the stored collections that it reads; above 0, a piece may need the disk
 
     @staticmethod
-    def of_encoded(reply: bytes) -> "Pieces":
+    def of_encoded(reply: bytes) -> Pieces:
         return Pieces(_cut(reply))
 
     @staticmethod
-    def of_strings(count: int, strings: Iterable[bytes | None], protocol: int) -> "Pieces":
+    def of_strings(count: int, strings: Iterable[bytes | None], protocol: int) -> Pieces:
         """Returns an array reply of `count` bulk strings, with a null for each None. The strings are encoded only as the
         pieces are read.
         """

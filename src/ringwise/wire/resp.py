@@ -142,7 +142,7 @@ class RequestParser:
                 is_whole = len(key) == key_bytes and third == _LENGTHS[len(value)] and not rest
                 if is_whole and fourth == _LENGTHS[len(one)] and fifth == _LENGTHS[len(two)]:
                     return [[name, key, value, one, two]]
-        except (IndexError, ValueError):  # It has too few lines, or an argument that is longer than the table.
+        except IndexError, ValueError:  # It has too few lines, or an argument that is longer than the table.
             pass
         return (len(data) <= self._bytes_max and _parse_uniform(data)) or self._parse_fast(data)
 
@@ -194,7 +194,7 @@ class RequestParser:
             packed = b"".join(map(_pack, map(tuple, requests)))
             if packed == data:
                 return requests if all(requests) else list(filter(None, requests))
-        except (hiredis.HiredisError, TypeError, ValueError, ArithmeticError):
+        except hiredis.HiredisError, TypeError, ValueError, ArithmeticError:
             packed = b""
             requests = []
         self._reader = hiredis.Reader()  # the old one has failed, or has a part of a request

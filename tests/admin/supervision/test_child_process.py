@@ -9,7 +9,8 @@ from ringwise.admin.supervision.supervisor import ChildProcess
 
 
 def test_a_signal_to_a_process_that_has_just_ended_leaves_its_exit_code(monkeypatch):
-    """Before Python 3.12, asyncio collects the code in a thread, which is late here."""
+    """Without pidfd, asyncio collects the code in a thread, which is late here."""
+    monkeypatch.delattr(os, "pidfd_open", raising=False)
     signalled, waitpid = threading.Event(), os.waitpid
     monkeypatch.setattr(os, "waitpid", lambda *arguments: signalled.wait() and waitpid(*arguments))
 

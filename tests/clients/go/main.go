@@ -43,13 +43,13 @@ func plain(one, other *redis.Client) {
 	fmt.Println("plain")
 
 	_, err = one.Pipelined(ctx, func(pipe redis.Pipeliner) error {
-		for n := 0; n < keys; n++ {
+		for n := range keys {
 			pipe.Set(ctx, fmt.Sprintf("go:p:%d", n), n, 0)
 		}
 		return nil
 	})
 	must("pipeline", true, err, true)
-	for n := 0; n < keys; n++ {
+	for n := range keys {
 		got, err := other.Get(ctx, fmt.Sprintf("go:p:%d", n)).Int()
 		must("GET after the pipeline", got, err, n)
 	}
@@ -66,7 +66,7 @@ func plain(one, other *redis.Client) {
 }
 
 func clusterMode(many *redis.ClusterClient, one *redis.Client) {
-	for n := 0; n < keys; n++ {
+	for n := range keys {
 		reply, err := many.Set(ctx, fmt.Sprintf("go:c:%d", n), n, 0).Result()
 		must("SET in cluster mode", reply, err, "OK")
 		got, err := many.Get(ctx, fmt.Sprintf("go:c:%d", n)).Int()

@@ -20,11 +20,20 @@ async function nodeRedis() {
   return [client, primaries, (node) => node.scanIterator(), (node) => node.dbSize()];
 }
 
+// The library may still repeat a SET of a request that has failed. A later SET of that key must not overtake it.
+const lastSets = new Map();
+
+function setInOrder(client, key, value) {
+  const set = Promise.allSettled([lastSets.get(key)]).then(() => client.set(key, value));
+  lastSets.set(key, set);
+  return set;
+}
+
 // Several requests at a time, as in a web server.
 async function use(client, value, keys) {
   const work = async () => {
     for (let key; (key = keys.pop()); ) {
-      await client.set(key, value);
+      await setInOrder(client, key, value);
       const found = await client.get(key);
       if (found !== value) return `wrong ${key}=${found} after ${value}`;
     }

@@ -39,6 +39,7 @@ async def with_coredis(port):
 
 
 async def with_redis_py_cluster(port):
+    import setuptools  # noqa: F401, I001  It supplies the distutils that the old redis-py imports.
     import rediscluster
 
     logging.getLogger("rediscluster").addHandler(logging.NullHandler())  # It logs a traceback for each MOVED.

@@ -9,13 +9,14 @@ from checks.durability.backup import connect
 from click.testing import CliRunner
 from tests.admin.mock_s3 import mock_s3
 from tests.cluster.backup_commands import ringwise, running
+from tests.cluster.conftest import until
 
 from ringwise.admin.node_client import NodeClient, NodeError
 from ringwise.admin.object_store import ObjectStore, StoreError
 from ringwise.admin.s3_backups import S3Backups
 from ringwise.cli import cli
 from ringwise.cli.archives import unpacked
-from ringwise.storage.backups.backup import Backup, Snapshot, snapshots_in
+from ringwise.storage.backups.backup import UNFINISHED, Backup, Snapshot, snapshots_in
 from ringwise.storage.backups.reader import records_in
 
 VALUES = {f"k{number}": b"v%d" % number for number in range(20)}
@@ -108,6 +109,8 @@ def test_a_good_backup_is_left_whichever_stage_fails(source, tmp_path, kind, int
         before = names_in(place)
         with failing(stage, interrupts):
             result = CliRunner().invoke(cli, words)
+        if stage == "FINISH":  # Each node goes on with this job after the command has ended.
+            until(lambda: not any(place.glob(f"*/*{UNFINISHED}")), "the nodes to finish their snapshots")
         name, records = restorable(place)
         assert records == len(VALUES), stage
         if result.exit_code:

@@ -80,7 +80,7 @@ def divide_into_tables(snapshot):
         ranges = [engine.scan(bytes([first]), bytes([first + 4]), 10_000) for first in range(0, 64, 4)]
     shutil.rmtree(snapshot / "engine")
     with pytest.MonkeyPatch.context() as patch, closing(Engines(snapshot.with_name("new"))) as engine:
-        patch.setattr("ringwise.storage.engines.lsm._RANGE_BYTES_MIN", 0)
+        patch.setattr("ringwise.storage.engines.lsm_writers._RANGE_BYTES_MIN", 0)
         for position, rows in enumerate(ranges, 1):
             writer = engine.flush()
             writer.add(rows)

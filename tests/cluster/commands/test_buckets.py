@@ -81,7 +81,7 @@ def test_a_node_that_was_killed_before_the_flush_of_one_bucket_keeps_the_other(c
         def caught_up() -> bool:
             try:
                 return four.execute_command("RW.AT", "all", "GET", keys[0]) == "new"  # type: ignore[no-any-return]
-            except (redis.ResponseError, redis.ConnectionError):
+            except redis.ResponseError, redis.ConnectionError:
                 return False
 
         until(caught_up, "the node to have heard of the flush")

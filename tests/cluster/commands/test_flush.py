@@ -56,5 +56,5 @@ def _answers(*clients: redis.Redis) -> bool:
             client.execute_command("RW.AT", "all", "GET", KEYS[0]) == "new"  # type: ignore[no-untyped-call]
             for client in clients
         )
-    except (redis.ResponseError, redis.ConnectionError):
+    except redis.ResponseError, redis.ConnectionError:
         return False

@@ -120,7 +120,7 @@ def test_an_endless_line_is_cut_off(watched: Cluster) -> None:
         try:
             while sent < 256 * 1024 * 1024:
                 sent += raw.send(b"x" * 65536)
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             pass
         assert sent < 64 * 1024 * 1024
 
@@ -134,7 +134,7 @@ def test_an_endless_request_is_cut_off(watched: Cluster) -> None:
             raw.sendall(b"*1048576\r\n")
             while sent < 512 * 1024 * 1024:
                 sent += raw.send(argument)
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             pass
         assert sent < 128 * 1024 * 1024
 

@@ -89,8 +89,9 @@ def test_https(secure: SecureCluster) -> None:
     context = ssl.create_default_context(cafile=str(secure.directory / "ours/ca.pem"))
     address, headers = f"https://localhost:{secure.port + 1000}/api/v1/kv/h", {"Content-Type": "text/plain"}
     request = urllib.request.Request(address, b"v", headers, method="PUT")
-    with pytest.raises(urllib.error.HTTPError, match="401"):
+    with pytest.raises(urllib.error.HTTPError, match="401") as refused:
         urllib.request.urlopen(request, context=context)
+    refused.value.close()
     request.add_header("Authorization", "Basic " + base64.b64encode(f"default:{PASSWORD}".encode()).decode())
     with urllib.request.urlopen(request, context=context) as answer:
         assert answer.status == 200

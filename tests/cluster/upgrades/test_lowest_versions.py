@@ -11,12 +11,7 @@ from checks.deploy import install
 from packaging.requirements import Requirement
 from tests.cluster.command_tour import Tour
 
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.skipif(
-        not sys.version.startswith(f"{install.OLDEST}."), reason="old versions lack wheels for newer Pythons"
-    ),
-]
+pytestmark = pytest.mark.long
 
 
 def lowest(requirement):

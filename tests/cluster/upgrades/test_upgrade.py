@@ -89,7 +89,6 @@ FORMS = {
 def unpack(release, directory):
     """Returns the answers of the release."""
     with tarfile.open(fixtures.DIRECTORY / f"{release}.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from Python 3.11.4 on
         archive.extractall(directory)
     return json.loads((directory / "answers.json").read_text())
 

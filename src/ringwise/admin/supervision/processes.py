@@ -58,7 +58,7 @@ SHARED_OUT = ("memtable_mb", "cache_mb", "hints_max")  # all processes together 
 
 def usable_cores() -> int:
     """Returns how many cores this process may use, by its affinity and by the quotas of its control groups."""
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    cores = os.process_cpu_count() or 1
     return max(1, int(min([cores, *core_limits()])))
 
 

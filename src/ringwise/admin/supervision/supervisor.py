@@ -21,7 +21,7 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import IO, Generic, TypeVar
+from typing import IO
 
 from ringwise.admin.node_client import CallError, Credentials, NodeClient
 from ringwise.admin.supervision.dev_layout import DIRECTORY, HOST, WAN_PORT_OFFSET, Layout, NodeLayout
@@ -152,10 +152,7 @@ class NodeProcess(ChildProcess):
         return (errors or lines or ["it said nothing"])[-1]
 
 
-Child = TypeVar("Child", bound=ChildProcess)
-
-
-class Supervisor(Generic[Child]):
+class Supervisor[Child: ChildProcess]:
     """Child processes that run on one directory until a signal."""
 
     def __init__(self, directory: Path, nodes: dict[int, Child]) -> None:

@@ -17,13 +17,11 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
 from itertools import chain
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ringwise.admin.transfer.entry import Entry, Limits, Source, Target
 from ringwise.admin.transfer.fingerprint import ABSENT, Fingerprint
 from ringwise.admin.transfer.journal import RELEASED, WRITING, Claim, Journal, either, states_in
-
-T = TypeVar("T")
 
 BATCH_BYTES = 4 * 1024 * 1024  # the values that wait in memory may take so much, apart from the last one
 
@@ -269,7 +267,7 @@ class Importer:
         return zip(target.read([entry.key for entry in possible]), possible, strict=True)
 
 
-def _bounded(items: Iterable[T], bytes_of: Callable[[T], int]) -> Iterator[list[T]]:
+def _bounded[T](items: Iterable[T], bytes_of: Callable[[T], int]) -> Iterator[list[T]]:
     batch = []
     size_bytes = 0
     for item in items:

@@ -68,7 +68,11 @@ class Journal:
         if path is not None:
             path.touch(0o600)  # the names of keys may be secrets, such as those of sessions
         self._database = sqlite3.connect(path or "", timeout=0)
-        self._database.executescript(_SCHEMA)
+        try:
+            self._database.executescript(_SCHEMA)
+        except sqlite3.Error:
+            self.close()
+            raise
         self._route = route
         self._to_cluster = " to " + route.rpartition(" to ")[2]
         self._bucket = 0

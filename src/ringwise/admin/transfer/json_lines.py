@@ -203,7 +203,7 @@ class FileSource:
     def _add(self, line_number: int, line: bytes) -> None:
         if not line.startswith((b"{", b"[")):
             raise ValueError("it is no JSON object; remove comments and other text")
-        match fields := msgspec.json.decode(line):
+        match fields := msgspec.json.decode(line.decode()):
             case {"export": "begin", "format": number}:
                 if number != FORMAT:
                     raise ValueError(f"the file has format {number!r}, and this version of Ringwise reads {FORMAT}")

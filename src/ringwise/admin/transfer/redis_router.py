@@ -12,7 +12,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import hiredis
 
@@ -27,8 +27,6 @@ REDIRECTS_MAX = 5
 SCANS_MAX = 5
 _ASKING = (b"ASKING",)  # it holds for one command
 _KEY_HAS_CHANGED = ("WRONGTYPE", "NOGROUP", "ERR no such key")
-
-T = TypeVar("T")
 
 
 class Answer(NamedTuple):
@@ -66,7 +64,7 @@ class RedisRouter:
         for server in self._servers.values():
             server.close()
 
-    def on_primaries(self, ask: Callable[[Primary], T]) -> list[T]:
+    def on_primaries[T](self, ask: Callable[[Primary], T]) -> list[T]:
         return self._patiently(lambda: [ask(primary) for primary in self.layout.primaries])
 
     def ask(self, bucket: str, requests: list[tuple[bytes, list[Words]]]) -> list[Answer]:
@@ -152,7 +150,7 @@ class RedisRouter:
     def _may_pass(self, error: Unavailable) -> bool:
         return isinstance(error, NotReady) or self.is_cluster or self._master is not None
 
-    def _patiently(self, attempt: Callable[[], T]) -> T:
+    def _patiently[T](self, attempt: Callable[[], T]) -> T:
         """Calls `attempt`, and returns its result. If a server is unavailable for a reason that may pass, it refreshes the
         layout and tries again, for up to PATIENCE_S.
         """

@@ -33,7 +33,7 @@ from ringwise.core.operations.internal_keys import TEMPORARY, TEMPORARY_DIGITS
 from ringwise.core.operations.saved_values import Member, SavedPart
 
 # A plan yields lists of commands, which may be applied in any order, and gets their replies. It may raise InvalidRequest.
-Plan: TypeAlias = Generator[list[Words], list[Any], None]
+Plan: TypeAlias = Generator[list[Words], list[Any]]
 
 TEMPORARY_MS = (
     3_600_000  # A temporary key lives so long after its last write, far longer than an import waits for a cluster.

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Sequence
-from typing import Annotated, Any, Generic, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta
@@ -33,12 +33,12 @@ from ringwise.core.data.types.stream_rows import (
     text_of,
 )
 
-Text = TypeVar("Text")  # bytes, or what stands for them in JSON
 _Count = Annotated[int, Meta(ge=0, le=COUNT_MAX)]
 _IdText = Annotated[str, Meta(pattern=r"^[0-9]{1,20}-[0-9]{1,20}\Z")]
 
 
-class GroupValue(msgspec.Struct, Generic[Text], forbid_unknown_fields=True):
+# `Text` is bytes, or what stands for them in JSON.
+class GroupValue[Text](msgspec.Struct, forbid_unknown_fields=True):
     name: Text
     last_id: _IdText = "0-0"
     entries_read: _Count | None = None
@@ -46,7 +46,7 @@ class GroupValue(msgspec.Struct, Generic[Text], forbid_unknown_fields=True):
     pending: list[tuple[_IdText, Text, _Count]] = []  # id, consumer, deliveries
 
 
-class StreamValue(msgspec.Struct, Generic[Text], forbid_unknown_fields=True):
+class StreamValue[Text](msgspec.Struct, forbid_unknown_fields=True):
     """A stream, or a part of one, in the form that the file of an export has."""
 
     entries: list[tuple[_IdText, list[Text]]] = []
@@ -74,7 +74,7 @@ class StreamRows:
         self._head = Head()
         self._entries = 0
 
-    def add(self, part: StreamValue[Text], bytes_of: Callable[[Text], bytes]) -> None:
+    def add[Text](self, part: StreamValue[Text], bytes_of: Callable[[Text], bytes]) -> None:
         """Adds the entries, counters and groups of one part of the stream. `bytes_of` converts its names and values to bytes.
 
         Raises ValueError if an id is invalid, or an entry lacks a value.
@@ -116,7 +116,7 @@ def with_groups(page: list[Pair], members: Members) -> set[bytes]:
     return {*(name + rest for name, rest in page), *(name + members[name] for name in groups)}
 
 
-def value_of(values: Iterable[bytes], text: Callable[[bytes], Text]) -> StreamValue[Text]:
+def value_of[Text](values: Iterable[bytes], text: Callable[[bytes], Text]) -> StreamValue[Text]:
     """Builds a stream's entries, counters and groups from its stored rows, which may come in any order. `text` converts each
     name and value.
     """
@@ -167,7 +167,7 @@ def _behind(text: str) -> bytes | None:
     return following and text_of(following)
 
 
-def read_from_redis(key: bytes, count: int, stream: StreamRows) -> Generator[tuple[bytes, ...], Any, None]:
+def read_from_redis(key: bytes, count: int, stream: StreamRows) -> Generator[tuple[bytes, ...], Any]:
     """Reads a whole stream from a Redis into `stream`. It yields each command to send, and the caller sends the reply back
     into the generator.
 
@@ -182,7 +182,7 @@ def read_from_redis(key: bytes, count: int, stream: StreamRows) -> Generator[tup
     yield from read_state(key, stream)
 
 
-def read_state(key: bytes, stream: StreamRows) -> Generator[tuple[bytes, ...], Any, None]:
+def read_state(key: bytes, stream: StreamRows) -> Generator[tuple[bytes, ...], Any]:
     """Reads all of a stream but its entries into `stream`: the last id, the counters and the groups.
 
     It yields each command to send to Redis, and the caller sends the reply back into the generator.

@@ -6,7 +6,7 @@ import random
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import Any, Self, TypeVar, Unpack
+from typing import Any, Self, Unpack
 
 import hiredis
 
@@ -30,9 +30,6 @@ from ringwise.client.key_hashing import StoredKey, stored_key
 from ringwise.client.pipeline import MERGES_MAX, batches, merged_reply, results_by_key, single_result
 from ringwise.client.results import Reply, Sibling, Written
 from ringwise.client.routing import Address, Routing
-
-T = TypeVar("T")
-K = TypeVar("K", str, bytes)
 
 MERGED = "a merged value was written"
 
@@ -173,7 +170,7 @@ class AsyncClient:
             raise KeyError(key)
         return reply.ttl
 
-    async def get_many(
+    async def get_many[K: (str, bytes)](
         self, keys: Iterable[K], *, level: str | None = None, timeout: float | None = None
     ) -> dict[K, Reply | None]:
         """Reads many keys in a pipeline, and returns the reply for each key, which is None if the key does not exist.
@@ -183,7 +180,7 @@ class AsyncClient:
         requests = {key: commands.get(self._stored(key), level or self._level) for key in keys}
         return await self._many(requests, timeout)
 
-    async def put_many(
+    async def put_many[K: (str, bytes)](
         self,
         items: Mapping[K, Text],
         *,
@@ -273,10 +270,10 @@ class AsyncClient:
     def _deadline(self, timeout: float | None) -> float:
         return time.monotonic() + (self._timeout if timeout is None else commands.checked_timeout(timeout))
 
-    async def _one(self, command: Command[T], timeout: float | None) -> T:
+    async def _one[T](self, command: Command[T], timeout: float | None) -> T:
         return single_result(await self._run([command], self._deadline(timeout)))
 
-    async def _many(self, requests: dict[K, Command[T]], timeout: float | None) -> dict[K, T]:
+    async def _many[K: (str, bytes), T](self, requests: dict[K, Command[T]], timeout: float | None) -> dict[K, T]:
         deadline = self._deadline(timeout)
         outcomes: list[T | RingwiseError] = []
         for batch in batches(list(requests.values())):
@@ -284,7 +281,7 @@ class AsyncClient:
             outcomes += exchange.outcomes
         return results_by_key(list(requests), outcomes)
 
-    async def _run(self, batch: Sequence[Command[T]], deadline: float) -> Exchange[T]:
+    async def _run[T](self, batch: Sequence[Command[T]], deadline: float) -> Exchange[T]:
         """Sends the commands, to several nodes in turn if necessary, until each has an outcome. Returns the exchange that has
         the outcomes.
         """
@@ -298,7 +295,7 @@ class AsyncClient:
             await self._attempt(exchange)
         return exchange
 
-    async def _attempt(self, exchange: Exchange[T]) -> None:
+    async def _attempt[T](self, exchange: Exchange[T]) -> None:
         """Sends the pending commands to the node that the exchange has chosen, and tells the exchange the replies or the
         error.
         """

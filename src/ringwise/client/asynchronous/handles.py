@@ -8,7 +8,7 @@ from __future__ import annotations
 
 # blocking: from collections.abc import Iterator
 from collections.abc import Mapping
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from ringwise.client import streams, types
 from ringwise.client.backends.asynchronous import Lock
@@ -17,13 +17,11 @@ from ringwise.client.errors import InvalidRequest, after_write
 from ringwise.client.streams import StreamEntry
 from ringwise.client.types import Numbering
 
-T = TypeVar("T")
-
 
 class AsyncRun(Protocol):
     """Runs one command of a client, and returns its result."""
 
-    async def __call__(self, command: Command[T], timeout: float | None, /) -> T: ...
+    async def __call__[T](self, command: Command[T], timeout: float | None, /) -> T: ...
 
 
 class AsyncHandle:

@@ -7,7 +7,7 @@ import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import TracebackType
-from typing import Any, Self, TypeVar, Unpack
+from typing import Any, Self, Unpack
 
 import hiredis
 
@@ -31,9 +31,6 @@ from ringwise.client.key_hashing import StoredKey, stored_key
 from ringwise.client.pipeline import MERGES_MAX, batches, merged_reply, results_by_key, single_result
 from ringwise.client.results import Reply, Sibling, Written
 from ringwise.client.routing import Address, Routing
-
-T = TypeVar("T")
-K = TypeVar("K", str, bytes)
 
 MERGED = "a merged value was written"
 
@@ -174,7 +171,7 @@ class Client:
             raise KeyError(key)
         return reply.ttl
 
-    def get_many(
+    def get_many[K: (str, bytes)](
         self, keys: Iterable[K], *, level: str | None = None, timeout: float | None = None
     ) -> dict[K, Reply | None]:
         """Reads many keys in a pipeline, and returns the reply for each key, which is None if the key does not exist.
@@ -184,7 +181,7 @@ class Client:
         requests = {key: commands.get(self._stored(key), level or self._level) for key in keys}
         return self._many(requests, timeout)
 
-    def put_many(
+    def put_many[K: (str, bytes)](
         self,
         items: Mapping[K, Text],
         *,
@@ -274,10 +271,10 @@ class Client:
     def _deadline(self, timeout: float | None) -> float:
         return time.monotonic() + (self._timeout if timeout is None else commands.checked_timeout(timeout))
 
-    def _one(self, command: Command[T], timeout: float | None) -> T:
+    def _one[T](self, command: Command[T], timeout: float | None) -> T:
         return single_result(self._run([command], self._deadline(timeout)))
 
-    def _many(self, requests: dict[K, Command[T]], timeout: float | None) -> dict[K, T]:
+    def _many[K: (str, bytes), T](self, requests: dict[K, Command[T]], timeout: float | None) -> dict[K, T]:
         deadline = self._deadline(timeout)
         outcomes: list[T | RingwiseError] = []
         for batch in batches(list(requests.values())):
@@ -285,7 +282,7 @@ class Client:
             outcomes += exchange.outcomes
         return results_by_key(list(requests), outcomes)
 
-    def _run(self, batch: Sequence[Command[T]], deadline: float) -> Exchange[T]:
+    def _run[T](self, batch: Sequence[Command[T]], deadline: float) -> Exchange[T]:
         """Sends the commands, to several nodes in turn if necessary, until each has an outcome. Returns the exchange that has
         the outcomes.
         """
@@ -299,7 +296,7 @@ class Client:
             self._attempt(exchange)
         return exchange
 
-    def _attempt(self, exchange: Exchange[T]) -> None:
+    def _attempt[T](self, exchange: Exchange[T]) -> None:
         """Sends the pending commands to the node that the exchange has chosen, and tells the exchange the replies or the
         error.
         """

@@ -8,7 +8,7 @@ Operators cannot be awaited, so only the blocking handles have them.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from ringwise.client import streams, types
 from ringwise.client.backends.blocking import Lock
@@ -17,13 +17,11 @@ from ringwise.client.errors import InvalidRequest, after_write
 from ringwise.client.streams import StreamEntry
 from ringwise.client.types import Numbering
 
-T = TypeVar("T")
-
 
 class Run(Protocol):
     """Runs one command of a client, and returns its result."""
 
-    def __call__(self, command: Command[T], timeout: float | None, /) -> T: ...
+    def __call__[T](self, command: Command[T], timeout: float | None, /) -> T: ...
 
 
 class Handle:

@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import cache
 from operator import itemgetter
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -34,10 +33,8 @@ from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
 from ringwise.core.consistency import EACH, EVERYWHERE, LOCAL
 from ringwise.core.errors import NotReady, Replaced
 
-T = TypeVar("T")
 
-
-class BySlot(Generic[T]):
+class BySlot[T]:
     """A value for each hash slot. Many slots refer to the same stored value, so that replacing all values costs little."""
 
     def __init__(self, value: T) -> None:

@@ -40,7 +40,7 @@ class Context(msgspec.Struct, frozen=True):
         return urlsafe_b64encode(bytes((FORMAT,)) + xxh32_digest(key + body) + body).rstrip(b"=")
 
     @classmethod
-    def parse(cls, token: bytes, key: bytes = b"") -> "Context":
+    def parse(cls, token: bytes, key: bytes = b"") -> Context:
         """Returns the context in a client's token. Raises BadContext if the token is malformed, or was not made for `key`."""
         if len(token) > TOKEN_BYTES_MAX:
             raise BadContext(f"the context has {len(token)} bytes, the limit is {TOKEN_BYTES_MAX}")
@@ -88,7 +88,7 @@ class Progress(msgspec.Struct, frozen=True, gc=False):
     missing: frozenset[Dot] = frozenset()
 
     @classmethod
-    def of(cls, state: HasDots, missing: Iterable[Dot] = ()) -> "Progress":
+    def of(cls, state: HasDots, missing: Iterable[Dot] = ()) -> Progress:
         return cls(dict(state.vector), frozenset(state.cloud), frozenset(missing))
 
     def has_seen(self, dot: Dot) -> bool:
@@ -99,7 +99,7 @@ class Progress(msgspec.Struct, frozen=True, gc=False):
         """Returns whether the state has all effects of the change with this dot."""
         return self.has_seen(dot) and dot not in self.missing
 
-    def includes(self, other: "Progress") -> bool:
+    def includes(self, other: Progress) -> bool:
         """Returns whether this state has seen all dots that `other` has seen, and lacks no change that `other` contains."""
         vector = self.vector
         for actor, counter in other.vector.items():
@@ -109,7 +109,7 @@ class Progress(msgspec.Struct, frozen=True, gc=False):
             return False
         return not any(map(other.contains, self.missing))
 
-    def missing_in_join(self, other: "Progress") -> frozenset[Dot]:
+    def missing_in_join(self, other: Progress) -> frozenset[Dot]:
         """Returns the dots of the changes that are still missing after this state and `other` have merged."""
         missing = self.missing | other.missing
         return frozenset(dot for dot in missing if not (self.contains(dot) or other.contains(dot)))
@@ -135,7 +135,7 @@ class DotSet:
     def has(self, actor: bytes, counter: int) -> bool:
         return counter <= self.vector.get(actor, 0) or (actor, counter) in self.cloud
 
-    def update(self, other: "DotSet") -> None:
+    def update(self, other: DotSet) -> None:
         """Adds all dots of the other set. If they fill a gap, the dots behind it move from the cloud into the vector."""
         vector = self.vector
         for actor, counter in other.vector.items():

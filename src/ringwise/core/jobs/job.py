@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from math import inf
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.fibers import Cancelled, Fibers, Future
@@ -28,9 +28,6 @@ from ringwise.core.jobs.question import (
 from ringwise.core.peers.messages import Answer, Message, NodeId, encode
 from ringwise.core.peers.requests import Peers
 from ringwise.core.timers import SOON, Timer
-
-T = TypeVar("T")
-A = TypeVar("A", bound=Answer)
 
 # Returns whether the work has a record at present that it may still store or send. An old one could undo a deletion (V8).
 HoldsRecords: TypeAlias = Callable[[], bool]
@@ -112,7 +109,7 @@ class Job:
             raise outcomes.pop(0)  # type: ignore[misc]  # In a variable, it would form a circle with its traceback.
         return outcomes[0]
 
-    def next_ended(self, questions: dict[NodeId, Question[T]], until_ms: float) -> Question[T] | None:
+    def next_ended[T](self, questions: dict[NodeId, Question[T]], until_ms: float) -> Question[T] | None:
         """Removes a question that is no longer open from `questions`, and returns it. Returns None if all are still open.
 
         If all are open at first, the job pauses once, at most until `until_ms`. A caller should test its own deadline only
@@ -142,7 +139,7 @@ class Job:
         self.wait_until(lambda: pages, inf)
         return pages[0]
 
-    def for_each(self, work: Callable[[T], None], items: Iterable[T], at_once: int) -> None:
+    def for_each[T](self, work: Callable[[T], None], items: Iterable[T], at_once: int) -> None:
         """Runs `work` for each item on a fiber of its own, at most `at_once` at a time, and waits until all calls have ended.
 
         `work` must wait through `fibers.wait`, not through the methods of this job. Every call of `work` must eventually
@@ -165,7 +162,7 @@ class Job:
 
     # -- asking. None of these waits
 
-    def ask(
+    def ask[A: Answer](
         self, peer: NodeId, message: Message, kind: type[A], *, background: bool = False, in_parts: bool = False
     ) -> PeerQuestion[A]:
         """Sends a peer a request, and returns the question that will get the reply of type `kind`. Does not wait.
@@ -175,7 +172,7 @@ class Job:
         """
         return self.ask_each([peer], message, kind, background=background, in_parts=in_parts)[0]
 
-    def ask_each(
+    def ask_each[A: Answer](
         self,
         peers: Iterable[NodeId],
         message: Message,
@@ -193,7 +190,7 @@ class Job:
             question.send()
         return questions
 
-    def ask_on_same_topology(self, peer: NodeId, message: Message, kind: type[A]) -> PeerQuestion[A]:
+    def ask_on_same_topology[A: Answer](self, peer: NodeId, message: Message, kind: type[A]) -> PeerQuestion[A]:
         """Sends a peer a request with a deadline, and returns the question that will get its reply.
 
         A refusal because the two nodes have different topology documents does not count as the reply. If the peer is behind,

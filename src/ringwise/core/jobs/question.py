@@ -10,16 +10,13 @@ room. The job has to set a deadline, because the reply may never come.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias
 
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import BEHIND, STALE, Answer, NodeId
 from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.topology_sync import sync_topology
-
-T = TypeVar("T")
-A = TypeVar("A", bound=Answer)
 
 
 class Asker(NamedTuple):
@@ -31,7 +28,7 @@ class Asker(NamedTuple):
     resume: Callable[[], None]
 
 
-class Question(Generic[T]):
+class Question[T]:
     """Stands for one request of a background job to one node, and keeps the reply until the job looks at it.
 
     A question is *open* while a reply may still come. This base class sends nothing, and gets its reply through `take`. It
@@ -69,7 +66,7 @@ class Question(Generic[T]):
 PostedQuestions: TypeAlias = dict[tuple[NodeId, int], Question[Any]]  # by peer and request id
 
 
-class PostedQuestion(Question[T]):
+class PostedQuestion[T](Question[T]):
     """Waits for a peer's reply that may come over any link, and that the network layer does not match with its request.
 
     The question registers itself in the dict `posted`, by peer and request id. `Jobs.receive` looks it up there to deliver
@@ -88,7 +85,7 @@ class PostedQuestion(Question[T]):
         super().close()
 
 
-class PeerQuestion(Question[A], Request):
+class PeerQuestion[A: Answer](Question[A], Request):
     """Sends a peer one encoded request, `frame`, on behalf of a background job, and keeps the reply for that job.
 
     A `background` question has no deadline. With any other question, a peer that does not answer in time is marked as
@@ -162,7 +159,7 @@ class PeerQuestion(Question[A], Request):
         self._asker.peers.end_in_background(self.peer, self.id)
 
 
-class SameTopologyQuestion(PeerQuestion[A]):
+class SameTopologyQuestion[A: Answer](PeerQuestion[A]):
     """Sends a peer a request on behalf of a background job, and keeps waiting if the peer refuses because the two nodes have
     different topology documents (T5).
 

@@ -7,7 +7,6 @@ Requests come first: one question is under way, and none is sent while the link 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import TypeVar
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.jobs.job import Job
@@ -15,8 +14,6 @@ from ringwise.core.jobs.question import PeerQuestion
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import Answer, NodeId, ReadReply
 from ringwise.core.timers import SOON
-
-A = TypeVar("A", bound=Answer)
 
 
 class RemoteFailed(Exception):
@@ -60,7 +57,7 @@ class Remote:
         self._now = job.peers.now
         self._question: PeerQuestion[Answer] | None = None
 
-    def ask(
+    def ask[A: Answer](
         self, kind: Callable[..., messages.Message], answer: type[A], *fields: object, **options: object
     ) -> Callable[[], A]:
         """Sends the peer a request of the message class `kind`, and returns a function that waits for the answer. So a caller
@@ -134,7 +131,7 @@ class Remote:
         self._question = self.job.ask(self.peer, message, Answer, background=True, in_parts=True)
         return self._question
 
-    def _next_answer(self, question: PeerQuestion[Answer], kind: type[A]) -> A:
+    def _next_answer[A: Answer](self, question: PeerQuestion[Answer], kind: type[A]) -> A:
         deadline_ms = self._now.now_ms + self._patience_ms
         while not question.replies:
             if self._now.now_ms >= deadline_ms:

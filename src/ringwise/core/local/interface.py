@@ -6,7 +6,7 @@ Reads from memory return at once. Whatever needs the disk calls back in a later 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from msgspec import Struct
 
@@ -18,8 +18,6 @@ from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.data.row_batch import RowBatch, Run
 from ringwise.core.local.counts import Counts
 from ringwise.core.local.lost_range import Losses
-
-T = TypeVar("T")
 
 # Of records, and of pages. At a millisecond each, an event loop asks for no more (bench/slow_disk.py).
 READS_AT_ONCE = 8
@@ -561,19 +559,19 @@ class Store(Protocol):
     def victim(self) -> tuple[int, bytes, bytes] | None:
         """Returns the slot, row key and record to evict next, or None if all `memory` buckets are within their limits."""
 
-    def read_pages(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
+    def read_pages[T](self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Runs `job`, which mostly waits for pages from the disk, in a worker. `then` gets the job's result, or its
         exception, in a later turn.
 
         Many such jobs can wait for the disk at the same time, but only one of them computes at a time.
         """
 
-    def checkpoint(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
+    def checkpoint[T](self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Flushes all writes so far, and then runs `job` in a worker. `then` gets the job's result, or the error with which
         the flush or the job has failed.
         """
 
-    def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
+    def compute[T](self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Runs a long job in a worker. `then` gets its result, or its exception, in a later turn."""
 
     def end_turn(self) -> bool:

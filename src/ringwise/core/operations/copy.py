@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, filterfalse
+from typing import Any
 
 import msgspec
 
@@ -19,7 +20,7 @@ from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet
 from ringwise.core.data.collections.collection_sync import RECORD_BYTES_MAX
 from ringwise.core.data.collections.indexed_collection import as_indexed
-from ringwise.core.data.collections.rows import T, sorted_in_runs
+from ringwise.core.data.collections.rows import sorted_in_runs
 from ringwise.core.data.collections.sifting import Seen, all_versions, sift
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write, unseen
@@ -108,7 +109,7 @@ def _place_fields(working_copy: WorkingCopy, bytes_max: int, values: Sequence[by
         working_copy.write_each(new, ())
 
 
-def _in_order(items: Iterable[T]) -> Iterator[T]:
+def _in_order[T: tuple[Any, ...]](items: Iterable[T]) -> Iterator[T]:
     return paced(sorted_in_runs(paced(items, COPIED_AT_ONCE)), COPIED_AT_ONCE)
 
 

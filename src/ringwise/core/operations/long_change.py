@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from ringwise.core.errors import Cause, Failure, OverLimit
 from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import parts, pause
-
-T = TypeVar("T")
 
 AT_ONCE = 2_000  # members or elements: a few milliseconds. It is even, so that pairs stay together
 WHOLE_BYTES_MAX = 62 * 1024 * 1024  # of a collection from which one step may remove any number of members
@@ -41,7 +38,7 @@ def is_too_large(failure: Failure) -> bool:
     return failure.cause == Cause.TOO_LARGE
 
 
-def in_parts(
+def in_parts[T](
     working_copy: WorkingCopy,
     items: Sequence[T],
     change: Callable[[Sequence[T]], int | None],

@@ -8,7 +8,7 @@ together.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Concatenate, ParamSpec, Protocol, TypeVar
+from typing import Concatenate, Protocol
 
 from msgspec import Struct
 
@@ -23,9 +23,6 @@ from ringwise.core.data.types.counter import CONTRIBUTION, DELETES_EARLIER, EXPI
 from ringwise.core.data.types.or_set import is_overruled
 from ringwise.core.errors import CollectionTooLarge, WrongType
 from ringwise.core.hybrid_clock import HybridClock, stamp_above
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 NX, XX, GT, LT = 1, 2, 4, 8  # conditions of SET, EXPIRE and ZADD
 
@@ -93,7 +90,9 @@ class WorkingCopy(Struct, eq=False):
         ttl_s = self.bucket.rules.ttl_s
         return ttl_s and self.now_ms + 1000 * ttl_s
 
-    def apply(self, operation: Callable[Concatenate[WorkingCopy, P], T], /, *arguments: P.args, **named: P.kwargs) -> T:
+    def apply[**P, T](
+        self, operation: Callable[Concatenate[WorkingCopy, P], T], /, *arguments: P.args, **named: P.kwargs
+    ) -> T:
         """Runs a client's operation on this working copy, and returns its result. If the operation creates the key without an
         expiry, the key gets its bucket's time to live.
         """

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, auto
 from itertools import repeat
 from operator import itemgetter
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from msgspec import Struct, field
 
@@ -23,9 +23,6 @@ from ringwise.core.peers.messages import NodeId
 from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.tally import Tally, new_positions
 from ringwise.core.sink import Sink
-
-B = TypeVar("B", bound="QuorumBatch[Any]")
-R = TypeVar("R")
 
 LATER: Any = None  # a field that is set when the batch is closed or sent
 
@@ -54,7 +51,7 @@ class _Quorum(Struct, eq=False):
     need: int  # how many answers each operation needs
 
 
-class QuorumBatch(_Quorum, Generic[R], kw_only=True):
+class QuorumBatch[R](_Quorum, kw_only=True):
     """Reads or writes with the same bucket and consistency level, which are sent to the owners of their keys together.
 
     The operations are stored in parallel lists, and an operation's *position* is its index in them. The `tally` counts the
@@ -117,7 +114,7 @@ class QuorumBatch(_Quorum, Generic[R], kw_only=True):
         return groups.values()
 
 
-class BatchRequest(Struct, Request, Generic[B], eq=False):
+class BatchRequest[B: "QuorumBatch[Any]"](Struct, Request, eq=False):
     """A request to one peer for some operations of a batch of reads or writes. A *position* is the index of an operation in
     the whole batch.
     """

@@ -154,7 +154,7 @@ class Intake(NodeProtocol):
         def merge_one(row_key: bytes) -> None:
             try:
                 state = self._join(slot_of_row(row_key), row_key, records[row_key])
-            except (Failure, PageUnreadable):  # the store reports the damage, and the caller the key
+            except Failure, PageUnreadable:  # the store reports the damage, and the caller the key
                 state = None
             if row_key[:BUCKET_BYTES] in self._live:
                 merged.append(Merged(row_key, records[row_key], state))

@@ -229,6 +229,6 @@ def _next_expiry(record: bytes, since_ms: int) -> int:
     """
     try:
         return without_waiting(expiries_around, record, since_ms).next_ms
-    except (PageCold, PageUnreadable):
+    except PageCold, PageUnreadable:
         life = lifetime(record)
         return min(life.ends_ms, life.fields_ms)

@@ -194,7 +194,7 @@ class CatchUp(NodeProtocol):
         def run(job: Job) -> None:
             try:
                 state = work(job, missing)
-            except (RemoteFailed, PageUnreadable):  # The store reports a damaged page, and hints or repair try again.
+            except RemoteFailed, PageUnreadable:  # The store reports a damaged page, and hints or repair try again.
                 state = None
             del self._under_way[name]
             missing.answer_all(state)
@@ -269,11 +269,10 @@ class CatchUp(NodeProtocol):
         if not missing.patient and (ordinary := conversion.without_promise(record)) is not record:
             # R11: only an ordinary write needs this. With the peer's promise, this node would refuse the leaseholder's write.
             return self._merge(job, missing, ordinary)
-        state: bytes | None
         if missing.is_stored and self.is_long_join(missing.row_key, local, record):
             missing.note_slow()
-            state = job.wait(partial(self.join, missing.slot, missing.row_key, record))
-            return state
+            joined: bytes | None = job.wait(partial(self.join, missing.slot, missing.row_key, record))
+            return joined
         if (state := _merged_at_once(local, record)) is None:
             state = job.wait(partial(self._store.compute, partial(versions.merge, local, record)))
         return self._keep(missing, record, state) if missing.is_stored else state

@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from functools import partial
 from itertools import count
 from math import inf
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
@@ -49,8 +49,7 @@ class Staged(NamedTuple):
 
 
 Outcome: TypeAlias = Staged | Failure | None  # None: too few owners are up, so it has not begun
-P = TypeVar("P", CollectionChunk, Amendment)
-_Chunks: TypeAlias = Generator[P | Tree, Any, None]  # as `Building`
+type _Chunks[P] = Generator[P | Tree, Any]  # as `Building`
 Answers: TypeAlias = dict[NodeId, int]  # 0, or the reason for a refusal
 
 
@@ -258,7 +257,9 @@ class _Copy(NodeProtocol):
     def _head(self) -> tuple[int, int, int, bytes]:
         return self._peers.next_id(), self._topology.epoch, self._slot, self._row_key
 
-    def _send(self, chunks: _Chunks[P], message_of: Callable[[int, P], NextChunk]) -> P | Failure | None:
+    def _send[P: (CollectionChunk, Amendment)](
+        self, chunks: _Chunks[P], message_of: Callable[[int, P], NextChunk]
+    ) -> P | Failure | None:
         """Sends the owners one chunk after another, while a worker builds the next. Returns the last chunk once enough owners
         have all chunks.
 
@@ -289,7 +290,7 @@ class _Copy(NodeProtocol):
                 break
         return chunk
 
-    def _build_chunk(self, chunks: _Chunks[P]) -> P | Failure:
+    def _build_chunk[P: (CollectionChunk, Amendment)](self, chunks: _Chunks[P]) -> P | Failure:
         """Has a worker take the next chunk from the generator `chunks`. Returns the chunk, or a Failure.
 
         If the generator has to sort more members than fit into memory, it first yields sorted portions of them. This method
@@ -307,7 +308,7 @@ class _Copy(NodeProtocol):
             return failure_of(mistake, self._conditions)
         return built
 
-    def _compute(self, chunks: _Chunks[P], spilled: Tree | None) -> P | Tree:
+    def _compute[P: (CollectionChunk, Amendment)](self, chunks: _Chunks[P], spilled: Tree | None) -> P | Tree:
         built: P | Tree = self._job.wait(partial(self._store.compute, partial(chunks.send, spilled)))
         return built
 

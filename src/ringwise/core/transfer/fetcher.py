@@ -7,15 +7,12 @@ once, and is asked again. If it waited with its answer, it would count as late.
 from __future__ import annotations
 
 from math import inf
-from typing import TypeVar
 
 from ringwise.core.data.record import is_intact
 from ringwise.core.jobs.job import Job
 from ringwise.core.jobs.remote import NoAnswer, RemoteFailed
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import Answer, Fetch, FetchReply, Message, NodeId, Read, ReadReply
-
-A = TypeVar("A", bound=Answer)
 
 RETRY_MS_MIN, RETRY_MS = 5.0, 50.0
 TRIES_MAX = 200
@@ -83,7 +80,7 @@ class Fetcher:
     def _head(self) -> tuple[int, int]:
         return self._job.peers.next_id(), self._job.topology.epoch
 
-    def _ask(self, message: Message, kind: type[A]) -> A | None:
+    def _ask[A: Answer](self, message: Message, kind: type[A]) -> A | None:
         question = self._job.ask(self._peer, message, kind)
         self._job.wait_until(lambda: not question.is_open, inf)
         return question.reply

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from msgspec import msgpack
 from xxhash import xxh3_64_digest
@@ -44,8 +44,6 @@ from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.chunks import encode_rows
 from ringwise.core.transfer.task_notes import TaskNote, TaskNotes
 from ringwise.wire.frame import MEMBER_FRAME_BYTES_MAX
-
-T = TypeVar("T")
 
 BATCH_BYTES_MAX = MEMBER_FRAME_BYTES_MAX  # The largest record fits into such a batch.
 STREAMS_MAX = 1_024  # Each core of each machine that restores has one stream.
@@ -285,7 +283,7 @@ class RestoreReceiver(NodeProtocol):
 
         self._shared.jobs.start(work_and_answer)
 
-    def checked_by_worker(self, job: Job, check: Callable[[], T]) -> T:
+    def checked_by_worker[T](self, job: Job, check: Callable[[], T]) -> T:
         """Has a worker thread run `check`, which validates bytes from a client, and returns the result. Raises Refused if
         `check` raises any error.
         """

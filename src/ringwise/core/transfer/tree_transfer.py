@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ringwise.core.data.collections.head import collection_in, with_collection
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, indexed_if_large, with_trees
@@ -30,8 +30,6 @@ from ringwise.core.data.merging.long_join import (
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.jobs.job import Job
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
-
-T = TypeVar("T")
 
 LOGGED_BYTES_MAX = 2 * 1024 * 1024  # of pages in memory that the log gets with a head: some milliseconds
 MIRRORS_MAX = 3  # each further one has most of the writes that came during the one before
@@ -120,7 +118,7 @@ class Transfer(NodeProtocol):
             state = following if following is local else self._within(following, self._bytes_max())
         return state
 
-    def _compute(self, work: Callable[[], T]) -> T:
+    def _compute[T](self, work: Callable[[], T]) -> T:
         result: T = self._job.wait(partial(self._store.compute, work))
         return result
 

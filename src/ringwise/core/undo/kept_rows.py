@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from ringwise.core.cluster.document import NodeId
 from ringwise.core.data.row_batch import RowBatch
@@ -21,8 +21,6 @@ from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import GetKeptContents, GetKeptRows, KeptContents, KeptRows, encode
-
-A = TypeVar("A", KeptContents, KeptRows)
 
 SECTIONS_AT_ONCE = 512
 PATIENCE_MS = 20_000.0  # A donor may have to wait for a slow disk.
@@ -115,7 +113,9 @@ def fetch_rows(job: Job, donor: NodeId, flush: int, sections: Sequence[bytes]) -
             start = reply.next_start
 
 
-def _ask(job: Job, donor: NodeId, question: Callable[..., messages.Message], answer: type[A], *fields: object) -> A:
+def _ask[A: (KeptContents, KeptRows)](
+    job: Job, donor: NodeId, question: Callable[..., messages.Message], answer: type[A], *fields: object
+) -> A:
     job.wait_until(lambda: donor in job.peers.links, job.peers.now.now_ms + LINK_PATIENCE_MS)
     try:
         reply = Remote(job, donor, PATIENCE_MS).ask(question, answer, *fields)()

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from ringwise.core.cluster.document import NodeId
 from ringwise.core.data.row_batch import RowBatch
@@ -21,8 +21,6 @@ from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.undo.kept_rows import DonorFailed, fetch_contents, fetch_rows
 from ringwise.core.undo.order import Order, Progress, Tally
 from ringwise.core.undo.writer import KeyWriter, Means, Stopped
-
-T = TypeVar("T")
 
 
 class NotFetched(Exception):
@@ -147,7 +145,7 @@ class _Work(NodeProtocol):
             self.compute(self._copies.add, donor, batch)
         self.compute(self._copies.complete, donor, sections)
 
-    def compute(self, work: Callable[..., T], *arguments: Any) -> T:
+    def compute[T](self, work: Callable[..., T], *arguments: Any) -> T:
         """Has a worker call a function, and returns its result."""
         result: T = self._job.wait(partial(self._store.compute, partial(work, *arguments)))
         return result

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from msgspec import msgpack
 
@@ -35,8 +35,6 @@ from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.sink import Collector, Sink, Then
 from ringwise.core.transfer.copying import Copying
 from ringwise.core.undo.order import LOW_ON_SPACE, Mode, Order, Tally, verdict_of_both
-
-T = TypeVar("T")
 
 KEYS_AT_ONCE = 256  # To begin their steps takes the event loop a few milliseconds.
 BYTES_AT_ONCE = 512 * 1024
@@ -310,6 +308,6 @@ class KeyWriter(NodeProtocol):
         if self._order.target not in self._live:
             raise Stopped("the bucket was flushed or dropped during the undo")
 
-    def _compute(self, work: Callable[..., T], *arguments: Any) -> T:
+    def _compute[T](self, work: Callable[..., T], *arguments: Any) -> T:
         result: T = self._job.wait(partial(self._store.compute, partial(work, *arguments)))
         return result

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 from ringwise.core.events.kinds import KEY_MISS, KINDS, NEW, fields_at
 from ringwise.core.events.publisher import Announcement
@@ -15,7 +15,6 @@ from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.view import View
 from ringwise.wire.resp import Request
 
-T = TypeVar("T")
 Changes: TypeAlias = list[tuple[bytes, str]]  # keys with their kinds, in the order of Redis's events
 # Returns the changes of a command line. The line has the right number of words, but may be wrong otherwise.
 Declaration: TypeAlias = Callable[[Request], Changes]
@@ -186,7 +185,7 @@ def kinds_of_changes(line: Request) -> dict[bytes, str]:
     return dict(reversed([*_changes_of(line)]))
 
 
-def announce_operation(announcement: Announcement, view: View, key: bytes, name: str, run: Callable[[], T]) -> T:
+def announce_operation[T](announcement: Announcement, view: View, key: bytes, name: str, run: Callable[[], T]) -> T:
     """Calls `run`, which applies one operation to a key, adds the resulting key events to the announcement, and returns the
     operation's result. It serves commands on several groups of keys (R17). `name` is the kind of change.
     """

@@ -23,13 +23,12 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from itertools import islice, takewhile
-from typing import NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import NamedTuple, Protocol, TypeAlias
 
 from ringwise.server.connection.patience import WAITING_MS, Patience
 from ringwise.server.node_interface import Node
 from ringwise.wire.resp import Request
 
-Counted = TypeVar("Counted")
 Label: TypeAlias = tuple[str, bytes]  # It is the kind of a request, and its key or script.
 
 PERMITS_MIN = 10
@@ -394,6 +393,6 @@ class AdmissionControl:
         self._timely_ends = self._late_ends = 0
 
 
-def _count_down(counts: dict[Counted, int], name: Counted) -> None:
+def _count_down[Counted](counts: dict[Counted, int], name: Counted) -> None:
     if count := counts.pop(name) - 1:
         counts[name] = count

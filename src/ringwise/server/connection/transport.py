@@ -7,11 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from ringwise.core.fibers import Cancelled, wait
-
-T = TypeVar("T")
 
 # The states of the client's end: it may send more; it has closed at least its sending side; it takes no replies either.
 OPEN, SHUT, RESET = range(3)
@@ -64,7 +61,7 @@ class Transport:
         self.report(error, self.address)
         self.kill()
 
-    def guarded(self, callback: Callable[[T], None]) -> Callable[[T], None]:
+    def guarded[T](self, callback: Callable[[T], None]) -> Callable[[T], None]:
         """Returns a wrapper of `callback` in which an exception is reported and ends only this connection. Unguarded, an
         exception during the handling of a peer's frame would end the link to that peer.
         """

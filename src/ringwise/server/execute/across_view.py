@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from itertools import chain, compress
-from typing import Any, Concatenate, ParamSpec, TypeAlias, TypeVar, TypeVarTuple, cast
+from typing import Any, Concatenate, TypeAlias, cast
 
 from msgspec import msgpack
 
@@ -41,11 +41,6 @@ from ringwise.server.execute.used_groups import Rerun, Use, UsedGroups, value_in
 from ringwise.server.execute.view import DONE, NO_RECORDS, View
 from ringwise.wire.replies import Value
 from ringwise.wire.resp import Request
-
-P = ParamSpec("P")
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
-
 
 # A line comes with its function, its keys if it is a command on one group, and whether it writes.
 Planned: TypeAlias = tuple[Request, Function | None, Sequence[bytes], bool]
@@ -248,7 +243,7 @@ class AcrossView(GroupView, kw_only=True):
     def fetch_outlines(self, keys: Sequence[bytes]) -> None:
         self._fetch(keys, is_whole=False)
 
-    def _operate(self, operation: Callable[..., T], given: Sequence[tuple[Any, ...]]) -> list[T]:
+    def _operate[T](self, operation: Callable[..., T], given: Sequence[tuple[Any, ...]]) -> list[T]:
         """Applies an operation of core/operations to several keys, at their participants, and returns its result for each.
         Each tuple of `given` has a key and then the operation's arguments.
         """
@@ -262,7 +257,7 @@ class AcrossView(GroupView, kw_only=True):
             items.append(([key], (OPERATION, (key, name.encode(), kinds.get(key, "").encode(), *words)), True))
         return [msgpack.decode(value_in(each)) for each in self.run_items(items, name != name_of(place_staged))]
 
-    def apply(
+    def apply[**P, T](
         self, key: bytes, operation: Callable[Concatenate[WorkingCopy, P], T], /, *given: P.args, **named: P.kwargs
     ) -> T:
         assert not named, "another node gets the arguments by their positions"
@@ -297,7 +292,7 @@ class AcrossView(GroupView, kw_only=True):
         return DONE
 
 
-def _or_abort(work: Callable[[*Ts], T], *arguments: *Ts) -> T:
+def _or_abort[*Ts, T](work: Callable[[*Ts], T], *arguments: *Ts) -> T:
     """Calls `work` and returns its result, but raises any Failure other than OverLimit as Aborted. A failure of the whole
     step must not become the reply to one of its commands.
     """

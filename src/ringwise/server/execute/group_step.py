@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from itertools import chain, islice
-from typing import Any, Concatenate, NamedTuple, ParamSpec, TypeVar
+from typing import Any, Concatenate, NamedTuple
 
 from msgspec import Struct, msgpack
 from xxhash import xxh3_128_digest
@@ -36,9 +36,6 @@ from ringwise.server.execute.view import NO_RECORDS, View, view_of
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import Pieces, Value
 from ringwise.wire.resp import Request
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 PIPELINE_BYTES_MAX = 2 * 1024 * 1024  # This limits the replies of a step that a pipeline shares.
 PARSED_LINES_MAX = 64  # At most so many lines are parsed before the step runs.
@@ -173,7 +170,7 @@ class GroupView(View):
         for key in keys:
             self.read(key)
 
-    def apply(
+    def apply[**P, T](
         self, key: bytes, operation: Callable[Concatenate[WorkingCopy, P], T], /, *given: P.args, **named: P.kwargs
     ) -> T:
         # hot path

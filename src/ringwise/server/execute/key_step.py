@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from msgspec import msgpack
 
@@ -25,9 +25,6 @@ from ringwise.server.node_interface import Node
 from ringwise.wire.replies import Encoded, Pieces, encode, error
 from ringwise.wire.resp import Request
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 # A larger command avoids being one step if it can, because a step goes to another node in one frame.
 ARGUMENTS_MAX = 2_000
 BYTES_MAX = 8 * 1024 * 1024
@@ -40,9 +37,10 @@ class KeyView(View):
     working_copy: WorkingCopy
 
     def read(self, key: bytes) -> bytes:
-        return self.records[key] if key in self.records else self.working_copy.record  # noqa: SIM401 - `record` ends a sum
+        # `get` would always read `record`, which ends a sum.
+        return self.records[key] if key in self.records else self.working_copy.record
 
-    def apply(
+    def apply[**P, T](
         self, key: bytes, operation: Callable[Concatenate[WorkingCopy, P], T], /, *given: P.args, **named: P.kwargs
     ) -> T:
         # hot path

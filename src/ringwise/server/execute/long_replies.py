@@ -13,7 +13,6 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
-from typing import TypeVar
 
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.errors import Failure, OverLimit, UnknownOutcome
@@ -26,8 +25,6 @@ from ringwise.server.connection.slow_commands import log_slow_command
 from ringwise.server.execute.call import Call
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import PIECE_BYTES, Encoded, Pieces, error
-
-S = TypeVar("S", bytes, bytes | None)
 
 # This limits a reply that has to be whole. It holds four of the largest values, or any collection of release 0.4.0.
 REPLY_BYTES_MAX = 64 * 1024 * 1024
@@ -94,7 +91,7 @@ def joined(reply: Pieces) -> bytes:
     return b"".join(within_limit(paced(reply.left, 2)))
 
 
-def within_limit(strings: Iterable[S], uncounted_bytes: int = 0) -> list[S]:
+def within_limit[S: (bytes, bytes | None)](strings: Iterable[S], uncounted_bytes: int = 0) -> list[S]:
     """Returns the strings as a list. Raises OverLimit as soon as their total size, less `uncounted_bytes`, exceeds
     `REPLY_BYTES_MAX`.
     """

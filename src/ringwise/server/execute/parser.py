@@ -21,7 +21,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from inspect import Parameter, get_annotations, signature
-from typing import Annotated, Any, ClassVar, Generic, Self, TypeAlias, TypeVar, get_args, get_origin
+from typing import Annotated, Any, ClassVar, Self, TypeAlias, get_args, get_origin
 
 from ringwise.core.errors import Failure
 from ringwise.server.errors import SYNTAX, CommandError, wrong_arity
@@ -29,7 +29,6 @@ from ringwise.server.execute.arguments import check_key, check_value, integer_of
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.view import Names, View
 
-T = TypeVar("T")
 Convert: TypeAlias = Callable[[Any, bytes], Any]  # gets the view or the call, and a word
 # Gets the view, the line and a position, and replaces the words that it takes there by their one value.
 Reader: TypeAlias = Callable[[Any, list[Any], int], None]
@@ -95,7 +94,7 @@ class Rest:
 
 
 @dataclass(frozen=True)
-class Late(Generic[T]):
+class Late[T]:
     """Holds arguments, or their parsing error, until the command asks for them. Redis checks some arguments only after it has
     read the key: HSCAN of an absent key accepts any options.
     """

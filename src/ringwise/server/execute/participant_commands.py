@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from random import Random
-from typing import Concatenate, ParamSpec, TypeVar
+from typing import Concatenate
 
 from msgspec import msgpack
 
@@ -40,9 +40,6 @@ from ringwise.server.execute.view import NO_RECORDS
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import error
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 NO_TASK = Task(b"", True, 2, 0, [], {}, False)  # so no command is by itself, and stages a copy (V11)
 
 
@@ -73,7 +70,7 @@ class ItemView(GroupView):
     def rng(self) -> Random:
         return Random(self.seed) if self.seed else self.node.rng
 
-    def apply(
+    def apply[**P, T](
         self, key: bytes, operation: Callable[Concatenate[WorkingCopy, P], T], /, *given: P.args, **named: P.kwargs
     ) -> T:
         working_copy = self.working_copies.working_copy(key, True)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import Struct, msgpack
 
@@ -32,8 +32,6 @@ from ringwise.server.node_interface import Node
 from ringwise.wire.replies import Encoded, Pieces
 from ringwise.wire.resp import Request
 
-R = TypeVar("R", bound=Encoded | Pieces)
-
 # What a line is: a call of such a function, a command, or one on a linearizable key as the owners that answer have it (V10).
 FUNCTION, COMMAND, ON_COPIES = range(3)
 
@@ -41,7 +39,7 @@ _FUNCTIONS: dict[bytes, Function] = {}
 _LINE = msgpack.Decoder(list[bytes])
 
 
-def query(body: Callable[..., R]) -> Callable[..., R]:
+def query[R: Encoded | Pieces](body: Callable[..., R]) -> Callable[..., R]:
     """Registers a function as a query, which an owner of a large collection can run for another node, and returns it
     unchanged.
 
@@ -51,7 +49,7 @@ def query(body: Callable[..., R]) -> Callable[..., R]:
     return body
 
 
-def run_query(view: View, body: Callable[..., R], key: bytes, *arguments: bytes) -> R | bytes:
+def run_query[R: Encoded | Pieces](view: View, body: Callable[..., R], key: bytes, *arguments: bytes) -> R | bytes:
     """Runs the query `body` on a key that `fetch_outlines` has fetched, and returns the encoded result.
 
     The query runs here if this node has the whole record. Otherwise an owner runs it, and the result may be a ticket for a

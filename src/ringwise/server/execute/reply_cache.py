@@ -7,11 +7,10 @@ same record (core/replication/reads/batch.py), so the reply to the first of them
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
-V = TypeVar("V")
 # A decoder, such as `versions.fields`, returns a record's value at a wall-clock time, or None if it has another type.
-Decoder = Callable[[bytes, int], V | None]
+type Decoder[V] = Callable[[bytes, int], V | None]
 
 
 class ReplyCache:
@@ -32,7 +31,7 @@ class ReplyCache:
         self.question: object = None  # all else that the reply depends on
         self.reply = b""
 
-    def value(self, record: bytes, decoder: Decoder[V], wall_ms: int) -> V | None:
+    def value[V](self, record: bytes, decoder: Decoder[V], wall_ms: int) -> V | None:
         """Returns `decoder(record, wall_ms)`, which is None if the record has another type. The result is reused if the
         previous call of this turn had the same arguments.
         """

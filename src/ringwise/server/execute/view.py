@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from random import Random
-from typing import Any, ClassVar, Concatenate, ParamSpec, TypeAlias, TypeVar, TypeVarTuple
+from typing import Any, ClassVar, Concatenate, TypeAlias
 
 from msgspec import Struct
 
@@ -34,9 +34,6 @@ from ringwise.server.node_interface import Node
 from ringwise.wire.replies import OK, Encoded, Pieces, Value, error
 from ringwise.wire.resp import Request
 
-P = ParamSpec("P")
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 Names = Collection[bytes] | None  # the members or fields that matter; None: all. Owners send only these of a large key
 Begin: TypeAlias = Callable[[Any, int], None]  # a read or a step of the node. It gets the sink and its index
 
@@ -115,17 +112,17 @@ class View(Struct, eq=False):
     def scores(self, key: bytes) -> Mapping[bytes, float]:
         return self.decode(versions.scores, self.read(key))
 
-    def each(self, decoder: Decoder[T], keys: Sequence[bytes]) -> list[T]:
+    def each[T](self, decoder: Decoder[T], keys: Sequence[bytes]) -> list[T]:
         return [self.decode(decoder, self.read(key)) for key in keys]
 
-    def decode(self, decoder: Decoder[T], record: bytes) -> T:
+    def decode[T](self, decoder: Decoder[T], record: bytes) -> T:
         if (value := decoder(record, self.wall_ms)) is None:
             raise WrongType
         return value
 
     # -- only in a step
 
-    def apply(
+    def apply[**P, T](
         self, key: bytes, operation: Callable[Concatenate[WorkingCopy, P], T], /, *given: P.args, **named: P.kwargs
     ) -> T:
         """Changes a key by calling `operation`, a function of core/operations, on its working copy, and returns the
@@ -154,7 +151,7 @@ class View(Struct, eq=False):
         """
         return self.fetch(keys)
 
-    def at_length(self, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
+    def at_length[*Ts, T](self, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
         """Calls `work(*arguments)` and returns its result, in such a way that long work can pause for other clients (B6), or
         wait for a page from disk (B4). A brief step has no fiber, and calls the function directly.
         """
@@ -180,7 +177,7 @@ class View(Struct, eq=False):
         it does nothing.
         """
 
-    def ask(self, key: bytes, operation: Callable[..., T], *given: bytes | int) -> T:
+    def ask[T](self, key: bytes, operation: Callable[..., T], *given: bytes | int) -> T:
         """Applies one operation to a key as a step, and returns the operation's result. The operation has to be one of those
         that reply (core/operations/table.py).
         """

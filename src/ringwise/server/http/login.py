@@ -25,7 +25,7 @@ def credentials_of(headers: Mapping[str, str]) -> tuple[bytes, bytes] | None:
     if scheme.lower() == "basic":
         try:
             user, colon, password = binascii.a2b_base64(value.strip(), strict_mode=True).partition(b":")
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             colon = b""
         if colon:
             return user, password

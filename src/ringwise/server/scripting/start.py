@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from msgspec import Struct
 
@@ -44,7 +43,6 @@ from ringwise.server.scripting.named_keys import uses_only_named_keys
 from ringwise.wire.replies import Value
 from ringwise.wire.resp import Request
 
-T = TypeVar("T")
 DIGEST_BYTES = 40
 
 
@@ -118,7 +116,7 @@ class ScriptFunction(Function):
         )
 
 
-def _held_back_if_long(view: PlanView, work: Callable[[], T]) -> T:
+def _held_back_if_long[T](view: PlanView, work: Callable[[], T]) -> T:
     """Runs `work` in time slices, and returns its result. If the work pauses, later commands of the connection are held back,
     so that they cannot pass the script (B1).
     """

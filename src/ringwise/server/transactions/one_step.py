@@ -285,9 +285,13 @@ class OneStep:
         (line,) = self._lines.values()
         (level,) = self._levels.values()
         leave = take_mutex(view, key, mutex_for(call, level))
-        reply = view.outcome(
-            lambda _view, index: call.table.run(call.client, line, level, _OneReply(view), index, Order())
-        )
+        try:
+            reply = view.outcome(
+                lambda _view, index: call.table.run(call.client, line, level, _OneReply(view), index, Order())
+            )
+        except Failure:
+            leave(())
+            raise
         try:
             return self._finished(Result({}, [reply], [[]]))
         finally:

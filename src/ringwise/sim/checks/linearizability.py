@@ -23,7 +23,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache
 from math import inf
-from typing import Generic, NamedTuple, TypeAlias, TypeVar
+from typing import NamedTuple, TypeAlias
 
 from ringwise.sim.history import History, Outcome, Violation
 
@@ -35,7 +35,6 @@ Command: TypeAlias = tuple[bytes, ...]  # without the key: (b"SET", b"a", b"NX")
 Reply: TypeAlias = "bytes | int | frozenset[bytes] | tuple[Reply, ...] | None"
 OK = b"OK"  # the only reply that a command can get both when it changes the state, and when it does not
 Fact: TypeAlias = bytes | None  # a value
-State = TypeVar("State", bound=Reply)
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +53,7 @@ class Call:
         return f"{self.began_ms:9.1f}  client {self.client}: {_show(b' '.join(self.command))}  {ended}"
 
 
-class Model(ABC, Generic[State]):
+class Model[State: Reply](ABC):
     """The sequential behaviour of one key of some Redis type, against which concurrent calls are checked.
 
     A *fact* is a value that the key has. The search uses facts to abandon an order early, when a reply needs a value that is
@@ -151,7 +150,7 @@ class Explanation:
         )
 
 
-def check(calls: Iterable[Call], model: Model[State], limit: int = LIMIT) -> Explanation | None:
+def check[State: Reply](calls: Iterable[Call], model: Model[State], limit: int = LIMIT) -> Explanation | None:
     """Returns None if the calls on one key are linearizable, and otherwise an explanation.
 
     `limit` bounds how many configurations the search visits or compares. If the search reaches the limit, the explanation
@@ -193,7 +192,7 @@ def check_register(key: bytes, history: History) -> list[Violation]:
     return [] if explanation is None else [Violation("linearizable", key, str(explanation))]
 
 
-class _Configuration(NamedTuple, Generic[State]):
+class _Configuration[State: Reply](NamedTuple):
     """A point of the search: the calls that are ordered so far, as bit sets, and the state after them."""
 
     calls: int  # the calls that got a reply
@@ -204,10 +203,10 @@ class _Configuration(NamedTuple, Generic[State]):
 
 
 # A state, the bit set of all unknown calls that are used so far, and the unknown calls that have just led to the state.
-_Way: TypeAlias = tuple[State, int, tuple[Call, ...]]
+type _Way[State] = tuple[State, int, tuple[Call, ...]]
 
 
-class _Search(Generic[State]):
+class _Search[State: Reply]:
     """A depth-first search for an order of the calls on one key that explains all their replies."""
 
     def __init__(self, calls: list[Call], model: Model[State], limit: int, looks_ahead: bool = True) -> None:

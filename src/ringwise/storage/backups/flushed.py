@@ -140,9 +140,7 @@ def vote_rows(engine: Engines) -> Pairs:
     return [row for page in pages for row in page if _hint_key(row[0]).startswith(STEPS)]
 
 
-def copy_rows(
-    engine: Engines, prefixes: Collection[bytes], votes: Pairs, snapshot: Path
-) -> Generator[None, None, None]:
+def copy_rows(engine: Engines, prefixes: Collection[bytes], votes: Pairs, snapshot: Path) -> Generator[None]:
     """Writes a snapshot of the buckets with these prefixes into the directory `snapshot`.
 
     The snapshot also gets `votes`, the rows with this node's Paxos votes, and the buckets' *late writes*. A late write was

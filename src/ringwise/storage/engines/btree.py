@@ -126,7 +126,7 @@ class BtreeEngine:
                 if value is None:
                     return self._record(key, _Entries(transaction.cursor(), _ROWS_END, self._record).get(key))
                 return self._record(key, decode_entry(short, value)[1]) if len(value) <= NOW_BYTES_MAX else None
-        except (lmdb.Error, RecordDamaged, ReadFailed):  # `get_many` reports it
+        except lmdb.Error, RecordDamaged, ReadFailed:  # `get_many` reports it
             return None
         finally:
             self._page_cache.read_on_loop(perf_counter() - began_s)
@@ -442,7 +442,7 @@ class _Entries:
         """Returns the decompressed record at the cursor. Returns b"" for a damaged record, so that a scan can go on."""
         try:
             return self._record_of(self._key, self.content())
-        except (RecordDamaged, BlockDamaged):
+        except RecordDamaged, BlockDamaged:
             return b""
 
     def next(self) -> None:
@@ -514,7 +514,7 @@ def _is_scattered(changes: Pairs) -> bool:
 def _can_map(size: int) -> bool:
     try:
         mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE, prot=0).close()
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         return False
     return True
 

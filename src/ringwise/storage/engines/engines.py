@@ -27,7 +27,8 @@ from ringwise.storage.bulk.wanted_rows import WantedRows
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import READ_BYTES, Pairs
 from ringwise.storage.engines.btree import DATA_FILE, RESERVE_BYTES_MAX, RESERVE_BYTES_MIN, BtreeEngine
-from ringwise.storage.engines.lsm import BatchWriter, LsmEngine, LsmWriter
+from ringwise.storage.engines.lsm import LsmEngine
+from ringwise.storage.engines.lsm_writers import BatchWriter, LsmWriter
 from ringwise.storage.errors import EngineDamaged, FlushFailed
 from ringwise.storage.log.entries import header, read_entries
 from ringwise.storage.pages.reader import PageReader

@@ -71,7 +71,7 @@ def _checking(findings: list[Finding], part: str, remedy: str) -> Iterator[Findi
     findings.append(finding)
     try:
         yield finding
-    except (UnknownFormat, LogUnreadable):
+    except UnknownFormat, LogUnreadable:
         raise  # the data may be intact, and the remedy would destroy them
     except (StorageError, OSError, TopologyDamaged, PaxosStateDamaged, msgspec.MsgspecError) as error:
         finding.text = str(error)

@@ -23,7 +23,7 @@ from functools import partial
 from heapq import merge
 from itertools import compress, islice
 from operator import itemgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import storage_key
@@ -36,8 +36,6 @@ from ringwise.storage.engine import Engine, FlushWriter, Pairs, Worker
 from ringwise.storage.errors import FlushFailed, ReadFailed
 from ringwise.storage.memtable.cache import RecordCache
 from ringwise.storage.pages.flush import PageFlush
-
-T = TypeVar("T")
 
 RUN_RECORDS = 64  # Each takes 2 to 10 µs, so a slice of a millisecond ends in time on a slow processor, too.
 RUN_BYTES = 256 * 1024  # of large records there are fewer
@@ -186,7 +184,7 @@ class Flush:
             writer.add(run)
         yield
 
-    def _in_worker(self, job: Callable[[], T]) -> Generator[None, None, T]:
+    def _in_worker[T](self, job: Callable[[], T]) -> Generator[None, None, T]:
         """Pauses the steps of the flush while a worker runs the job. Returns the job's result, or raises its exception."""
         self._paused_steps = self._steps
         self._steps = None

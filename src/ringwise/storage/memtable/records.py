@@ -296,7 +296,7 @@ class Records:
                     state = after_own_delta(found, base, record)
                 else:
                     state = without_waiting(after_own_delta, found, base, record)
-            except (PageCold, PageUnreadable):
+            except PageCold, PageUnreadable:
                 return None
             if state is not None:
                 self._collection_bytes += state.memory_size - (found.memory_size if found is listed else 0)

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from threading import Lock, get_ident
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 from weakref import WeakSet, WeakValueDictionary
 
 from xxhash import xxh3_64_digest
@@ -34,8 +34,6 @@ from ringwise.core.data.keys import pages_of
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, HEAD, is_intact
 from ringwise.storage.errors import BlockDamaged, ReadFailed
 from ringwise.storage.pages.cache import PageCache
-
-T = TypeVar("T")
 
 LOST = b"pagelost%c" % HEAD  # the row of a lost collection (losses.py): a head that fails its checksum
 
@@ -228,7 +226,7 @@ class PageReader:
         self._computing = Lock()
         self._threads_in_turn: set[int] = set()
 
-    def in_turn(self, job: Callable[[], T]) -> T:
+    def in_turn[T](self, job: Callable[[], T]) -> T:
         """Runs the job under a lock, so that only one such job computes at a time. Returns the job's result.
 
         Several computing threads would leave the event loop too small a share of the GIL. The job releases the lock while it

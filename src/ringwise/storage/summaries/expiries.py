@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.collections.page_faults import PageUnreadable
@@ -28,8 +27,6 @@ from ringwise.storage.memtable.cold_reads import checked
 from ringwise.storage.summaries.due_records import Peek
 from ringwise.storage.summaries.expiry_index import Page
 from ringwise.storage.summaries.summaries import SETTLE_RUN, Summaries
-
-T = TypeVar("T")
 
 PAGE_KEYS = 256  # at once: a millisecond or two
 SURELY_AHEAD_MS = 2_000  # a due time so far ahead is an expiry, and not that of a tombstone
@@ -116,7 +113,7 @@ class Expiries:
             else:
                 self._judge(until_ms, then, row_keys, {})
 
-    def _submit(self, job: Callable[[], T], then: Callable[[T], None]) -> None:
+    def _submit[T](self, job: Callable[[], T], then: Callable[[T], None]) -> None:
         def done(result: T | BaseException) -> None:
             self._is_reading = False
             if isinstance(result, (ReadFailed, *UNDECODABLE)):  # collection and the scrub deal with the damage

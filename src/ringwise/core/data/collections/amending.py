@@ -56,7 +56,7 @@ def can_amend(earlier: Source, source: Source) -> bool:
 
 def amend(
     earlier: Source, vector: Mapping[bytes, int], source: Source, actor: bytes, stamp: int
-) -> Generator[Amendment, object, None]:
+) -> Generator[Amendment, object]:
     """Yields, in portions, the changes that turn a copy of `earlier` into a copy of `source`, a later state of the same
     collection.
 

@@ -17,7 +17,7 @@ from functools import reduce
 from heapq import merge
 from itertools import chain, count, repeat, starmap
 from operator import attrgetter, itemgetter, xor
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias
 
 from msgspec import Struct
 from xxhash import xxh3_64_intdigest
@@ -34,8 +34,6 @@ from ringwise.core.data.collections.tree import Tree, divided
 from ringwise.core.data.record import Dot, Sibling, pack
 from ringwise.core.data.types.or_map import KINDS
 from ringwise.core.errors import CollectionTooLarge
-
-T = TypeVar("T")
 
 # Bytes of memory. The tests change them.
 CHUNK_BYTES = 512 * 1024
@@ -142,7 +140,7 @@ class CollectionChunk(Struct, array_like=True, frozen=True):
         return leaves
 
 
-Building: TypeAlias = Generator[CollectionChunk | Tree, Any, None]  # for a tree, it expects the staged one
+Building: TypeAlias = Generator[CollectionChunk | Tree, Any]  # for a tree, it expects the staged one
 
 
 def build(content: Content, actor: bytes, stamp: int, bytes_max: int) -> Building:
@@ -199,7 +197,7 @@ def new_rows(batch: Batch, actor: bytes, first: int, stamp: int, flags: int) -> 
     return rows
 
 
-def in_portions(items: Iterable[T], bytes_of: Callable[[T], int]) -> Iterator[list[T]]:
+def in_portions[T](items: Iterable[T], bytes_of: Callable[[T], int]) -> Iterator[list[T]]:
     """Yields the items in lists of about CHUNK_BYTES each, as `bytes_of` measures them."""
     portion = []
     size = 0

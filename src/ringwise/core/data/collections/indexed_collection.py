@@ -552,7 +552,8 @@ def with_trees(state: IndexedCollection, trees: Sequence[Any]) -> IndexedCollect
         with_trees(body, [*trees[at * TREES : at * TREES + 2], trees[at * TREES + 2] or None])
         for at, body in enumerate(state.bodies)
     ]
-    rows, removed, index = (*trees, None)[:TREES]
+    padded: Sequence[Any] = (*trees, None)
+    rows, removed, index = padded[:TREES]
     if bodies:
         index = bodies[0].derived
     same = following(state, rows, state.others, state.totals, state.progress, state.revisions, removed, index)

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import chain, islice
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from xxhash import xxh3_64_digest
 
@@ -25,8 +25,6 @@ from ringwise.core import slices
 from ringwise.core.data.collections.rows import Row, Rows, sorted_in_runs
 from ringwise.core.data.record import pack
 from ringwise.core.data.types.or_map import FIELD_EXPIRY, HASH, Field, FieldRows, Kind
-
-T = TypeVar("T")
 
 REMEMBERED_SHARE = 32  # of the rows. To check more names takes about as long as to pass over all encoded rows
 LOOKUPS_AT_ONCE, LEAVES_AT_ONCE = 400, 200  # a few milliseconds

@@ -4,18 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import TypeVar, TypeVarTuple
 
 from ringwise.core.errors import Busy, Failure, RecordDamaged
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
-
 
 may_wait: ContextVar[bool] = ContextVar("may_wait", default=True)
 
 
-def without_waiting(work: Callable[[*Ts], T], *arguments: *Ts) -> T:
+def without_waiting[*Ts, T](work: Callable[[*Ts], T], *arguments: *Ts) -> T:
     """Calls `work` with the arguments, and returns its result. Raises PageCold if the work would have to wait for the disk."""
     # hot path
     token = may_wait.set(False)

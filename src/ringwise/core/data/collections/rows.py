@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import chain, islice
 from operator import attrgetter, itemgetter
-from typing import Any, ClassVar, Self, TypeAlias, TypeVar
+from typing import Any, ClassVar, Self, TypeAlias
 
 from msgspec import Struct, msgpack
 from xxhash import xxh3_64_digest
@@ -25,7 +25,6 @@ from ringwise.core.data.types.counter import age_key
 
 Position: TypeAlias = bytes
 Row: TypeAlias = tuple[Sibling, ...]
-T = TypeVar("T", bound=tuple[Any, ...])
 
 SORTED_AT_ONCE = 1_000
 
@@ -38,7 +37,7 @@ def position_of(entry: Sibling) -> Position:
     return value[4 : 4 + int.from_bytes(value[:4], "big")]
 
 
-def sorted_in_runs(items: Iterable[T]) -> Iterator[T]:
+def sorted_in_runs[T: tuple[Any, ...]](items: Iterable[T]) -> Iterator[T]:
     """Returns an iterator over the items in sorted order. It sorts them in small batches, and merges the batches lazily.
 
     A worker thread uses this instead of `sorted`. One long sort would hold Python's global interpreter lock, and so would

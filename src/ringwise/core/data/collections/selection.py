@@ -9,15 +9,12 @@ from bisect import bisect_left
 from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
 from random import Random
-from typing import TypeVar
 
 from xxhash import xxh3_64_intdigest
 
 from ringwise.core.data.collections.rows import Rows
 from ringwise.core.data.types.or_map import LazyMapping
 from ringwise.core.slices import paced
-
-T = TypeVar("T")
 
 LISTED_MAX = 10_000  # more members are listed only if the reply has most of them
 PROBES_SHARE = 8  # to list all members costs as much as to probe for this part of them
@@ -84,5 +81,5 @@ def by_chance(members: Collection[bytes], count: int, rng: Random) -> list[bytes
     return list(chosen)
 
 
-def _some_of(items: Sequence[T], count: int, rng: Random) -> list[T]:
+def _some_of[T](items: Sequence[T], count: int, rng: Random) -> list[T]:
     return rng.choices(items, k=-count) if items and count < 0 else rng.sample(items, min(abs(count), len(items)))

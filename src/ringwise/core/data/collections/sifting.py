@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from itertools import chain
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from msgspec import Struct, structs
 
@@ -26,8 +26,6 @@ PURGED_FROM_BYTES = 16 * 1024 * 1024  # of memory for all versions. A smaller co
 VERSION_BYTES = 200  # of memory, beside the value
 SAMPLE_VERSIONS = 16
 NOTES_MAX = 4  # of one state
-
-T = TypeVar("T")
 
 
 class Sieve(Protocol):
@@ -183,7 +181,7 @@ def all_versions(state: IndexedCollection) -> Iterator[Sibling]:
     return chain.from_iterable(in_one_pass(state.all_rows(), state.count_rows()))
 
 
-def in_one_pass(rows: Iterable[T], count: int) -> Iterable[T]:
+def in_one_pass[T](rows: Iterable[T], count: int) -> Iterable[T]:
     """Wraps the iterable `rows`, so that a loop over it pauses from time to time to let other tasks run (B6). `count` is the
     number of rows.
 
@@ -194,7 +192,7 @@ def in_one_pass(rows: Iterable[T], count: int) -> Iterable[T]:
     return slices.paced(rows)
 
 
-def remembered(state: IndexedCollection, question: Hashable, find: Callable[[], T]) -> T:
+def remembered[T](state: IndexedCollection, question: Hashable, find: Callable[[], T]) -> T:
     """Returns the result of `find`, and caches it under `question` for as long as the collection has the same members."""
     noted = _noted(state).__dict__
     answers: dict[Hashable, T] = noted.get("answers", {})

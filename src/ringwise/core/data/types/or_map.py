@@ -27,7 +27,7 @@ from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, Se
 from fractions import Fraction
 from math import fsum, inf
 from struct import Struct
-from typing import Protocol, Self, TypeAlias, TypeVar
+from typing import Protocol, Self, TypeAlias
 
 import msgspec
 
@@ -90,7 +90,6 @@ _ADDED_TO, _PLAIN = b"\1", b"\0"
 _double = Struct(">d")
 _length = Struct(">I")
 
-V = TypeVar("V")
 Payload: TypeAlias = bytes  # of a hash: the value; of a sorted set: the score, as eight bytes
 
 
@@ -594,7 +593,7 @@ class Fields(Members):
         """
         return self._mapping(self._score_in)
 
-    def _mapping(self, read: Callable[[bytes, Sequence[Sibling]], V | None]) -> Mapping[bytes, V]:
+    def _mapping[V](self, read: Callable[[bytes, Sequence[Sibling]], V | None]) -> Mapping[bytes, V]:
         if self._rows is not None:
             return LazyMapping(self, read)
         return {name: value for name, row in self.by_name.items() if (value := read(name, row)) is not None}
@@ -612,7 +611,7 @@ class Fields(Members):
         return max((each for each in shown if each.stamp == last), key=age_key, default=None)
 
 
-class LazyMapping(Mapping[bytes, V]):
+class LazyMapping[V](Mapping[bytes, V]):
     """The values or scores of a large collection, each computed when it is asked for."""
 
     __slots__ = ("_read", "fields")

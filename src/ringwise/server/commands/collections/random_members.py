@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from random import Random
-from typing import TypeVar
 
 from ringwise.core.data.collections import selection
 from ringwise.core.data.record import size_of
@@ -19,10 +18,8 @@ from ringwise.wire.replies import Encoded, Value, bulk, encode
 RANDOM_MAX = 1_000_000  # members of a reply, some of them several times
 FRAMING_BYTES = 48  # of the protocol for a member and its value or score, which do not count for the limit
 
-C = TypeVar("C", bound=Collection[bytes])
 
-
-def by_chance(
+def by_chance[C: Collection[bytes]](
     view: View, decoder: Decoder[C], key: bytes, count: int | None, value_of: Callable[[C, bytes], Value] | None = None
 ) -> Value:
     """Returns the reply to SRANDMEMBER, HRANDFIELD or ZRANDMEMBER: `count` random members of a collection, each with its

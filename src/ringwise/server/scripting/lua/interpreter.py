@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from importlib import resources
 from time import thread_time
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, cast
 
 from lupa.lua51 import LuaRuntime  # type: ignore[import-untyped]
 
@@ -132,7 +132,6 @@ class Interpreter:
         self.is_in_use = True
         fiber.watchers = (*watchers, self._stop_clock)
         try:
-            reply: bytes | None
             first = arguments[:_SLICE]
             reply, limit = self._enter(
                 self._digest, call is not None, function, protocol, seed, key_count, len(arguments), *first
@@ -149,7 +148,7 @@ class Interpreter:
             self._check = None
             self._line = []
         if reply is not None:
-            return reply
+            return cast(bytes, reply)
         raised = self._raised
         self._raised = None
         try:

@@ -123,7 +123,7 @@ def _first_by_msgspec(
     try:
         yield from _flattened(decode(text), depth_max, len(text))
     # ValueError: also no UTF-8. TypeError: a map as a key. OverflowError: a date
-    except (DecodeError, RecursionError, ValueError, TypeError, OverflowError):
+    except DecodeError, RecursionError, ValueError, TypeError, OverflowError:
         yield AGAIN
         yield from exact
 
