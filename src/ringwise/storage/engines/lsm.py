@@ -1,10 +1,7 @@
-"""The `lsm` engine: RocksDB, an LSM tree (O'Neil et al. 1996), which gets whole SSTables.
-
-    flush:            sorted records ▶ SstFileWriter ▶ staging/*.sst ▶ one atomic ingest (files are linked, not copied)
-    with slow syncs:  sorted records ▶ WriteBatch ▶ one atomic write to RocksDB's memtable ▶ RocksDB flushes that
+"""The `lsm` engine: RocksDB, an LSM tree (O'Neil et al. 1996), which gets whole SSTables (lsm_writers.py).
 
 RocksDB's own log is not used. The last key of a flush is a meta key, which sorts behind every storage key and has the commit
-log's position. Either way is one edit of RocksDB's manifest, so records and position are durable together or not at all (S2).
+log's position. A flush is one edit of RocksDB's manifest, so records and position are durable together or not at all (S2).
 
 rocksdict 0.3 releases the interpreter lock only in `get` with a list, `flush`, `compact_range` and `close`. Its other calls stop
 the event loop for as long as they take, in whichever thread they run. This is how each is kept from waiting:
@@ -35,7 +32,6 @@ import shutil
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
-from operator import itemgetter
 from pathlib import Path
 from struct import Struct
 from tempfile import TemporaryDirectory
@@ -51,11 +47,10 @@ from rocksdict import (
     IngestExternalFileOptions,
     Options,
     Rdict,
-    SstFileWriter,
     WriteBatch,
 )
 
-from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
+from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.local.lost_range import LostRange
 from ringwise.storage.bulk.wanted_rows import WantedRows
@@ -65,6 +60,7 @@ from ringwise.storage.engines.compactions import ERRORS, Compactions, lower_olde
 from ringwise.storage.engines.levels import COMPACTION_FILES, LevelSizes, level_sizes
 from ringwise.storage.engines.lsm_iterator import LsmIterator, ReadAhead
 from ringwise.storage.engines.lsm_snapshot import link_snapshot
+from ringwise.storage.engines.lsm_writers import LsmWriter, Span, flushing
 from ringwise.storage.engines.page_cache import PageCacheWatch
 from ringwise.storage.engines.record_sizes import RecordSizes
 from ringwise.storage.engines.shared_lock import SharedLock
@@ -97,8 +93,6 @@ _ENGINE_FILES = re.compile(
     r"CURRENT|IDENTITY|LOCK|LOG.*|MANIFEST-.*|OPTIONS-.*|\d+\.(sst|log|dbtmp|blob)|staging|rocksdict-config\.json"
 )
 
-_FILE_BYTES = 64 * 1024 * 1024  # `finish` holds the interpreter lock about 4 ms for each of this size
-_RANGE_BYTES_MIN = 1024 * 1024  # of records that are worth a file of their own, which needs no compaction
 _COMPACTION_BYTES_PER_S = 64 * 1024 * 1024  # leaves most of a cheap SSD to reads and the commit log (S5)
 # With RocksDB's 100 ms between two refills of that limit, a compaction keeps a processor for tens of milliseconds in a row.
 _REFILL_US = 2_000
@@ -106,14 +100,10 @@ _BUSY_FILES = 64  # with more files that are not compacted, reads are slow: flus
 _NEVER_FILES = 1 << 30
 # This is more than threads can flush at once. RocksDB stalls writes when so many wait for their flush.
 _MEMTABLES_MAX = 16
-_SLOW_SYNC_S = 0.1  # An ingestion syncs at least five times.
-_BATCH_ROWS_PER_S, _BATCH_BYTES_PER_S = 2_000_000, 1024 * 1024 * 1024  # RocksDB's memtable takes a batch about so fast.
 _REOPEN_BYTES = 1024 * 1024  # of free space, for the manifest and the options that RocksDB writes when it opens
 _SECOND_CACHE_BYTES, _SECOND_FILES_MAX = 8 * 1024 * 1024, 20  # for a second database, which is read once
 _BLOOM_BITS = 10  # for each key: 1% of the reads of absent keys read a block in vain
 _INDEX_SHARE = 100  # an index takes about a hundredth of its file
-
-_Span = tuple[bytes, bytes]  # the first and the last key of a file
 
 
 class LsmEngine:
@@ -242,7 +232,7 @@ class LsmEngine:
 
     def flush(self) -> LsmWriter:
         self._flushes += 1
-        with _flushing():
+        with flushing():
             return LsmWriter(self, self._staging / f"{self._flushes}", self._options)
 
     def busy(self) -> bool:
@@ -362,7 +352,7 @@ class LsmEngine:
                 if not self._is_damaged:
                     del self._dropped[:flushed]
                     if not self._compactions.compact(first.to_bytes(2), end.to_bytes(2)):
-                        with suppress(FlushFailed), _flushing(), self._noting_failure():
+                        with suppress(FlushFailed), flushing(), self._noting_failure():
                             self._db.flush()  # it repeats the error of the compaction
                         raise FlushFailed(f"a compaction has failed; {self._path / 'LOG'} has the reason")
             finally:
@@ -387,7 +377,7 @@ class LsmEngine:
             salvage.install()
 
         try:
-            with _flushing():
+            with flushing():
                 self._resume()  # The copy is made from the manifest, which a failed write may have left ahead of RocksDB.
                 with self._lock:
                     salvage = Salvage(self._db, self._path, directory, options)
@@ -418,13 +408,13 @@ class LsmEngine:
         """Creates `directory` as a copy of the database that shares the present SSTables through hard links. Raises
         FlushFailed.
         """
-        with self._lock, _flushing():
+        with self._lock, flushing():
             self._flush_memtable()
             link_snapshot(self._path, directory, _tables_in)
 
     def close(self) -> None:
         """Closes the database. Raises FlushFailed after closing if a failed compaction had stopped all writing."""
-        with self._links, _flushing():
+        with self._links, flushing():
             self._db.close()
 
     def read_for_ingest(self, file: Path, first_key: bytes) -> None:
@@ -438,7 +428,7 @@ class LsmEngine:
         with self._lock:
             self._ahead.read(first_key, _META_KEY, 0)
 
-    def ingest(self, files: Mapping[Path, _Span], position: int, stamp: int, btree_position: int) -> None:
+    def ingest(self, files: Mapping[Path, Span], position: int, stamp: int, btree_position: int) -> None:
         """Adds the SSTables of a flush to the database atomically. `files` maps the path of each SSTable to its first and
         last key. After a failure, the caller must not delete those that are in `kept_files`.
         """
@@ -699,125 +689,6 @@ class LsmEngine:
         if written > FORMAT:
             raise UnknownFormat(f"the storage engine in {self._path}", written, FORMAT)
         return position, stamp, int.from_bytes(meta[_meta.size :], "big")
-
-
-class LsmWriter:
-    """Writes the rows of one flush to new SSTables, and has RocksDB ingest these files."""
-
-    def __init__(self, engine: LsmEngine, stem: Path, options: Options) -> None:
-        self._engine = engine
-        self._stem = stem
-        self._options = options
-        self._writers: dict[Path, SstFileWriter] = {}
-        self._spans: dict[Path, _Span] = {}
-        self._rows = self._bytes = 0
-        self._slots: list[int] = []  # of the first and the last record of each run, until the summaries begin
-        self._next_file()
-
-    def add(self, records: Sequence[tuple[bytes, bytes]]) -> None:
-        with _flushing():
-            if self._ends_range(records) or self._writer.file_size() >= _FILE_BYTES:
-                self._next_file()
-            self._write(records)
-
-    def replacement(self) -> BatchWriter | None:
-        """Times one fsync, and returns a BatchWriter to replace this writer if the disk is slow. Otherwise returns None.
-
-        The disk counts as slow if the fsync takes longer than both _SLOW_SYNC_S and the estimated time that a BatchWriter
-        needs for all rows.
-        """
-        began_s = perf_counter()
-        with _flushing():
-            sync_path(self._stem.parent)
-        batch_s = self._rows / _BATCH_ROWS_PER_S + self._bytes / _BATCH_BYTES_PER_S
-        return BatchWriter(self._engine) if perf_counter() - began_s > max(_SLOW_SYNC_S, batch_s) else None
-
-    def finish(self, position: int, stamp: int, btree_position: int = 0) -> None:
-        btree_position = btree_position or self._engine.btree_position
-        with _flushing():
-            self._write([*self._engine.meta_rows(position, stamp, btree_position).items()])
-            for file, writer in self._writers.items():
-                sync_path(file)
-                writer.finish()
-                self._engine.read_for_ingest(file, self._spans[file][0])
-            self._engine.ingest(self._spans, position, stamp, btree_position)
-
-    def abort(self) -> None:
-        for file in self._writers.keys() - self._engine.kept_files:
-            with suppress(OSError):  # the next start removes the file
-                file.unlink()
-
-    def _write(self, records: Sequence[tuple[bytes, bytes]]) -> None:
-        if not records:
-            return
-        self._rows += len(records)
-        self._bytes += sum(map(len, map(itemgetter(1), records)))
-        first, _ = self._spans.get(self._file, records[0])
-        self._spans[self._file] = first, records[-1][0]
-        writer = self._writer
-        for key, record in records:
-            if record:
-                writer[key] = record
-            else:
-                del writer[key]
-
-    def _ends_range(self, records: Sequence[tuple[bytes, bytes]]) -> bool:
-        """Returns whether `records` should begin a new SSTable. Call it for all rows of the flush in order, because it tracks
-        their hash slots.
-
-        A flush has the rows of data first, and then the rows of metadata (Merkle trees, key counts and expiry index). The
-        result is True only for the first rows of metadata, and only if the data was large and came from a narrow range of
-        slots. That happens when slots move to this node (T4). Without the metadata, the file with the data overlaps few other
-        files, so RocksDB puts it into a deep level at once.
-        """
-        if not records or records[0][0] < SUMMARY_KEYS:
-            self._slots += [int.from_bytes(key[:2]) for key, _ in (*records[:1], *records[-1:])]
-            return False
-        slots = self._slots
-        self._slots = []
-        return bool(slots) and slots[-1] - slots[0] < SLOTS // 2 and self._writer.file_size() >= _RANGE_BYTES_MIN
-
-    def _next_file(self) -> None:
-        self._file = file = self._stem.with_name(f"{self._stem.name}-{len(self._writers)}.sst")
-        self._writer = SstFileWriter(self._options)
-        self._writer.open(str(file))
-        self._writers[file] = self._writer
-
-
-class BatchWriter:
-    """Collects the rows of one flush in a write batch in memory. It replaces an `LsmWriter` while syncs are slow."""
-
-    def __init__(self, engine: LsmEngine) -> None:
-        self._engine = engine
-        self._batch = WriteBatch(raw_mode=True)
-
-    def add(self, records: Sequence[tuple[bytes, bytes]]) -> None:
-        for key, record in records:
-            if record:
-                self._batch.put(key, record)
-            else:
-                self._batch.delete(key)
-
-    def replacement(self) -> None:
-        return None
-
-    def finish(self, position: int, stamp: int, btree_position: int = 0) -> None:
-        btree_position = btree_position or self._engine.btree_position
-        with _flushing():
-            self.add([*self._engine.meta_rows(position, stamp, btree_position).items()])
-            self._engine.write(self._batch, position, stamp, btree_position)
-
-    def abort(self) -> None:
-        self._batch = WriteBatch(raw_mode=True)
-
-
-@contextmanager
-def _flushing() -> Iterator[None]:
-    """Turns any error of the `with` block into FlushFailed."""
-    try:
-        yield
-    except Exception as error:  # rocksdict raises bare Exception
-        raise FlushFailed(str(error)) from error
 
 
 @contextmanager
