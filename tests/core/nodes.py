@@ -6,7 +6,6 @@ from collections.abc import Callable, Collection, Sequence
 from functools import cache, partial
 from itertools import filterfalse, islice
 from types import SimpleNamespace
-from typing import TypeVar
 
 from ringwise.core.budget import Budget
 from ringwise.core.cluster.document import BucketRules, Changes, Member
@@ -41,8 +40,6 @@ from ringwise.storage.bulk.sums import check_keys, may_pass_the_log
 from ringwise.storage.walks.part_hashes import PartHashes
 from ringwise.storage.walks.record_page import RecordPage
 from ringwise.storage.walks.walk import cut
-
-T = TypeVar("T")
 
 
 class DictIngestion:
@@ -392,7 +389,7 @@ class DictStore:
     def read_pages(self, job, then):
         self.compute(job, then)
 
-    def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
+    def compute[T](self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         def run() -> None:
             try:
                 result: T | BaseException = job()

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from copy import copy
 from functools import cache, partial
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.fibers import in_slices, outside_fibers
 
@@ -66,8 +66,6 @@ MEMBERS = [
     Member(f"n{i}", bytes([i]) * 6, "127.0.0.1", 9379 + i, 7379 + i, 8379 + i, cluster_port=10379 + i) for i in range(3)
 ]
 FOURTH = Member("n3", bytes([3]) * 6, "127.0.0.1", 9382, 7382, 8382, cluster_port=10382)
-
-T = TypeVar("T")
 
 
 def formed_topology(members: int = len(MEMBERS)) -> Topology:
@@ -398,7 +396,7 @@ class FakeNode:
         except ChangeRefused as refusal:
             done(Refused(refusal.reason))
 
-    def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
+    def compute[T](self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """At once."""
         try:
             result: T | BaseException = job()

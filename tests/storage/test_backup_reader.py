@@ -4,9 +4,11 @@ import msgspec
 import pytest
 from tests.core.nodes import Cluster
 
+from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import slot_of_row
-from ringwise.core.data.keys import BucketIncarnation, storage_key
+from ringwise.core.data.keys import HINTS, MEMORY, BucketIncarnation, first_incarnation, storage_key
 from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.local.eviction_marks import MARKS, encode_marks
 from ringwise.sim.backups import MediumSnapshot
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.backups.backup import Backup
@@ -56,6 +58,20 @@ def test_a_snapshot_of_an_earlier_release_needs_no_table_of_contents():
     *_, last = backup.snapshots.values()
     last.manifest = msgspec.structs.replace(last.manifest, contents=None)
     assert {row_key: record for _, row_key, record in records_in(backup)} == {**ROWS, KEY: NEW}
+
+
+@pytest.mark.parametrize(
+    ("marks", "is_kept"), [((0, 0, 0), True), ((1, 1, 1), True), ((0, 2, 0), False), ((0, 0, None), False)]
+)
+def test_a_rare_copy_of_a_cached_key_is_kept_unless_it_may_have_been_evicted(marks, is_kept, monkeypatch):
+    """Only the first node has the key, whose stamp is 2. With None, a snapshot has no mark, as that of release 0.9.0."""
+    cache = BucketIncarnation(0, first_incarnation(MEMORY))
+    monkeypatch.setattr(Cluster, "first_buckets", (BucketRules(engine=MEMORY, incarnation=cache.incarnation),))
+    rows = [{} if mark is None else {HINTS.row_key(MARKS): encode_marks({cache.prefix: mark})} for mark in marks]
+    rows[0][cache.row_key(b"k")] = NEW
+    media = zip(Cluster(3).nodes, [write(Medium(), each) for each in rows], strict=True)
+    backup = Backup([MediumSnapshot(medium, node.id, node.topology.document) for node, medium in media])
+    assert [record for _, _, record in records_in(backup)] == [NEW] * is_kept
 
 
 def records_after_damage(backup, damaged):

@@ -3,6 +3,7 @@
 import struct
 from contextlib import suppress
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -13,6 +14,7 @@ from ringwise.core.peers.messages import (
     Message,
     Outcome,
     Read,
+    RelayWrite,
     Write,
     decode,
     encode,
@@ -61,7 +63,7 @@ def test_a_frame_that_claims_too_much_is_refused_before_it_is_read() -> None:
 
 @pytest.mark.parametrize("owner", [b"", b"owner!"])
 def test_a_large_write_has_the_same_frame_without_its_copies(owner: bytes) -> None:
-    write = Write(1 << 40, 2, 3, bytes(range(256)) * 2_048, owner)
+    write = Write(1 << 40, 2, 3, bytes(range(256)) * 2_048, owner, span=len(owner) // 3)
     large = encode_large(write)
     assert (len(large), bytes(large)) == (len(encode(write)), encode(write))
 
@@ -69,3 +71,10 @@ def test_a_large_write_has_the_same_frame_without_its_copies(owner: bytes) -> No
 def test_a_frame_without_a_message_is_damage() -> None:
     with pytest.raises(FrameDamaged, match="invalid message"):
         FrameReader(decode).feed(frame(b"\x93\x01\x02\x03"))
+
+
+def test_a_relayed_write_of_the_last_release_has_no_span() -> None:
+    stored = msgspec.msgpack.encode([28, 1, 2, 3, b"chunk", b"", 4, [b"other!"]])
+    write = RelayWrite(1, 2, 3, b"chunk", b"", 4, [b"other!"])
+    assert decode(stored) == write
+    assert encode(write) == frame(msgspec.msgpack.encode([*msgspec.msgpack.decode(stored), 0]))

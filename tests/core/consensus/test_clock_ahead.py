@@ -4,6 +4,7 @@ from dataclasses import replace
 from itertools import count, product
 
 import pytest
+from tests.core.consensus.wiretap import Wiretap
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 
@@ -20,6 +21,8 @@ class Ahead(Scene):
 
     def begin(self, node):
         node.begin(self.wall_ms + self.ahead_ms * (node.id == self.ids.get("c")), self.now_ms)
+
+    play = Wiretap.play
 
     def pass_messages_of_c(self, receivers="*"):
         """Returns whether there were any."""
@@ -135,3 +138,39 @@ def test_a_set_for_all_owners_is_not_acknowledged_while_an_earlier_one_hides_its
     assert scene.command("a>", f"RW.AT {level} SET k last") == ["a< OK"]
     assert scene.command("deliver") == [f"a< {reply}"]
     assert scene.command("b>", "RW.AT all GET k") == [f"b< {value}"]
+
+
+@pytest.mark.found_a_bug  # seed 11503018 of --datacenters
+@pytest.mark.parametrize(
+    "command",
+    ["SET k last", "GETSET k last", "APPEND k !", "DEL k", "RENAME {k}other k", f"SET k {'x' * 300_000}"],
+    ids=lambda command: command[:13],
+)
+@pytest.mark.parametrize("replacer", "ab")
+def test_that_holds_whichever_node_replaces_the_set(command, replacer, monkeypatch):
+    monkeypatch.setattr(Ahead, "ahead_ms", 300)
+    scene = Ahead(3, FAST, tuple("xxy"))
+    assert scene.play("a> RPUSH {k}other last", "hold c") == ["a< 1"]
+    assert scene.command("c>", "RW.AT local_quorum SET k early") == ["c< OK"]
+    assert scene.command("a>", "RW.AT each_quorum SET k later") == []
+    told = scene.command(f"{replacer}>", f"RW.AT local_quorum {command}") + scene.command("tick", 300)
+    assert len(told) == 1 and "< -" not in told[0]
+    assert scene.command("deliver") == ["a< -UNKNOWN"]
+
+
+def test_it_also_holds_for_a_replacement_that_only_a_few_owners_have(monkeypatch):
+    monkeypatch.setattr(Ahead, "ahead_ms", 300)
+    monkeypatch.setattr(Ahead, "first_buckets", (BucketRules(n=5),))
+    monkeypatch.setattr(Ahead, "owner_count", 5)
+    scene = Ahead(5, FAST)
+    assert scene.play("hold ab>cde", "hold cde>ab", "c> SET k early", "a> SET k later") == ["c< OK"]
+    assert scene.play("b> RW.AT one SET k last", "deliver") == ["b< OK", "a< -UNKNOWN"]
+
+
+def test_sets_of_one_level_that_replace_each_other_are_all_acknowledged(monkeypatch):
+    monkeypatch.setattr(Ahead, "ahead_ms", 300)
+    scene, write = Ahead(3, FAST, tuple("xxy")), "RW.AT each_quorum SET k"
+    assert scene.play("a> RW.AT local_quorum SET k old", "tick 10", "hold c") == ["a< OK"]
+    told = scene.play("c> RW.AT local_quorum SET k early", f"a> {write} later", f"b> {write} last", "deliver")
+    assert sorted(told) == ["a< OK", "b< OK", "c< OK"]
+    assert scene.play("b> RW.AT all GET k") == ["b< last"]

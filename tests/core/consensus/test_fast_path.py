@@ -184,6 +184,12 @@ def test_the_client_learns_the_outcome_of_a_chosen_change_whose_write_was_not_ac
     assert scene.play("heal", "tick 200") == ["a< 1"]
 
 
+def test_a_step_whose_key_leaves_memory_during_its_accept_is_answered_before_the_next_step():
+    scene = Ballots()
+    assert not scene.play("stall a>b AcceptStep", "a> APPEND k x", "a> APPEND k y", "unload a", "deliver")
+    assert scene.play("load a") == ["a< 1", "a< 2"] and not scene.keys.inquiries
+
+
 @pytest.mark.parametrize(
     ("key", "fault", "is_told"),
     [("k", "heal", False), ("k", "drop a>b AcceptStep", True), ("{k}a", "drop a>b AcceptStep", False)],

@@ -100,8 +100,8 @@ class History:
         if event == "ignore":
             return
         if event != "refuse":
-            for row_key, state in list(zip(chunk.row_keys, chunk.records, strict=True))[:half]:
-                version = int.from_bytes(state[10:18], "big")
+            for row_key, sent in list(zip(chunk.row_keys, chunk.records, strict=True))[:half]:
+                version = int.from_bytes(sent[10:18], "big")
                 self.taken[owner, row_key] = max(version, self.taken.get((owner, row_key), 0))
         if event == "take":
             self.keeper.answer(owner, frame)

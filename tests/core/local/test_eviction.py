@@ -172,18 +172,48 @@ def test_repair_finds_an_old_copy_whose_hint_was_lost():
     assert NEW in c.store.find(SLOT, cache.row_key) and b.repair.tally.differing == 1
 
 
+def miss_a_write(cache, owner):
+    """Leaves this owner with OLD and without a hint, and the others with NEW. Returns their record."""
+    first = cache.owners[0]
+    cache.set(first, OLD)
+    old = cache.read(first)
+    cache.set(first, NEW)
+    new = cache.read(first)
+    owner.store.put(SLOT, cache.row_key, owner.store.find(SLOT, cache.row_key)[:8], old)
+    return new
+
+
 def test_repair_evicts_an_old_copy_if_the_hint_is_lost_and_the_write_evicted():
     cache = Cache(3)
     a, b, c = cache.owners
-    cache.set(a, OLD)
-    old = cache.read(a)
-    cache.set(a, NEW)
-    cache.read(a)
-    c.store.put(SLOT, cache.row_key, c.store.find(SLOT, cache.row_key)[:8], old)
+    miss_a_write(cache, c)
     cache.evict(a, b)
     c.repair.begin()
     cache.until(lambda: not c.repair.running)
     assert not cache.holders()
+
+
+@pytest.mark.found_a_bug  # seed 10800044 of --mixed
+@pytest.mark.parametrize("level", [QUORUM, STRONG, ALL, LINEARIZABLE], ids=lambda level: level.name)
+def test_a_read_does_not_spread_an_old_copy_to_the_owners_that_have_evicted_a_later_write(level):
+    cache = Cache()
+    a, b, c = cache.owners
+    miss_a_write(cache, c)
+    cache.evict(a, b)
+    cache.pass_time(3 * a.config.request_timeout_ms)
+    for node in cache.nodes:
+        cache.read(node, level)
+        cache.run()
+        assert cache.holders() == [c]
+
+
+def test_a_read_repairs_a_key_that_most_owners_have():
+    cache = Cache()
+    a, b, c = cache.owners
+    new = miss_a_write(cache, c)
+    cache.evict(b)
+    cache.pass_time(3 * a.config.request_timeout_ms)
+    assert cache.read(a, ALL) == new == c.store.find(SLOT, cache.row_key)
 
 
 def test_a_fallback_node_does_not_evict_a_late_write():
@@ -197,6 +227,38 @@ def test_a_fallback_node_does_not_evict_a_late_write():
     cache.heal()
     cache.until(cache.is_quiescent)
     assert versions.value_of(cache.read(cache.owners[0]), cache.wall_ms) == NEW
+
+
+@pytest.mark.found_a_bug  # seed 10900003 of --mixed
+def test_an_owner_does_not_evict_a_key_while_a_linearizable_step_on_it_is_open():
+    """The step may be finished much later, and would then bring back for good what an evicted write has replaced."""
+    cache = Cache(3)
+    a = cache.owners[0]
+    cache.set(a, OLD)
+    cache.view(a).put(KEY, NEW, LINEARIZABLE, Heard(), 0)
+    while not (guarding := [node for node in cache.owners[1:] if cache.row_key in node._shared.guarded]):
+        for node in cache.nodes:
+            cache.step(node)
+        cache.deliver()
+    cache.evict(guarding[0])
+    assert guarding[0] in cache.holders()
+
+
+@pytest.mark.found_a_bug  # seed 11100287 of --mixed
+def test_a_former_owner_adds_no_old_members_to_a_key_that_was_deleted_evicted_and_begun_anew():
+    cache = Cache()
+    (a, b, c), [new] = cache.owners, cache.others
+    cache.update(a, "hash_set", *hash_arguments({b"old": OLD}))
+    old = cache.read(a)
+    cache.update(a, "delete")
+    cache.read(a)
+    cache.evict(a, b, c)
+    cache.move(a, b, new)
+    cache.until(lambda: not any(map(cache.is_moving, cache.nodes)))
+    c.store.put(SLOT, cache.row_key, b"", old)  # as if it had been away since before the deletion
+    cache.update(a, "hash_set", *hash_arguments({b"new": NEW}))
+    cache.until(lambda: c not in cache.holders() and cache.is_quiescent())
+    assert b"old" not in cache.read(a) and b"new" in cache.read(a)
 
 
 def test_a_late_hint_does_not_bring_back_what_an_evicted_write_has_replaced():
@@ -301,6 +363,32 @@ def test_an_update_does_not_use_an_old_copy_that_most_owners_lack(through):
     cache.heal()
     cache.update(cache.owners[through], "set_add", BYTES_MAX, b"last")
     assert set(versions.members(cache.read(a), cache.wall_ms)) == {b"last"}
+
+
+@pytest.mark.found_a_bug  # seed 11700282 of --mixed
+@pytest.mark.parametrize("decides", [False, True])
+@pytest.mark.parametrize("through", [1, 2])
+@pytest.mark.parametrize(("datacenters", "is_one_down"), [(("",), True), ("xxxyyy", False), ("xxxyyy", True)])
+def test_an_update_drops_an_old_copy_while_an_owner_is_down_or_distant(
+    datacenters, is_one_down, through, decides, monkeypatch
+):
+    monkeypatch.setattr(Step, "decides", decides)
+    cache = Cache(max(3, len(datacenters)), FORGETFUL, tuple(datacenters))
+    a, _, c = near = [node for node in cache.owners if node.id not in cache.nodes[0].topology.distant]
+    cache.update(a, "set_add", BYTES_MAX, b"first")
+    cache.read(a)
+    cache.split(c)
+    cache.update(a, "set_add", BYTES_MAX, b"missed")
+    cache.pass_time(100)
+    cache.evict(*(node for node in cache.owners if node is not c))
+    for node in cache.nodes:
+        node.hints._timer.call = lambda: SOON
+    cache.pass_time(3000)
+    cache.heal()
+    if is_one_down:
+        cache.split(a)
+    cache.update(near[through], "set_add", BYTES_MAX, b"last")
+    assert set(versions.members(cache.read(c, cache.level), cache.wall_ms)) == {b"last"}
 
 
 @pytest.mark.parametrize("decides", [False, True])

@@ -16,7 +16,7 @@ from ringwise.sim.simulator import Simulation
 
 @dataclass
 class Message:
-    publisher: "Client"
+    publisher: Client
     channel: bytes
     payload: bytes
     sent_ms: float

@@ -43,15 +43,14 @@ def test_a_lease_that_nobody_renews_lapses_in_a_busy_slot():
     assert not scene.node("b").granter.names
 
 
-def test_a_mutex_lasts_while_its_slot_is_busy():
+def test_a_mutex_lasts_while_its_node_runs():
     """R13: the messages of the next step would otherwise pass those of a long one."""
     scene, leaseholders = Scene(3, CONFIG), []
-    end_busy = scene.node("c")._shared.long_steps.keep_busy(SLOT)
     for name in "ab":
         node = scene.node(name)
         node.mutexes.enter(b"k", QUORUM, node.bucket, lambda _end, name=name: leaseholders.append(name))
         scene.command("tick", 3 * TIMEOUT_MS)
     assert leaseholders == ["a"]
-    end_busy()
-    scene.command("tick", 2 * TIMEOUT_MS)
+    scene.command("pause", "a")
+    scene.command("tick", 3 * TIMEOUT_MS)
     assert leaseholders == ["a", "b"]

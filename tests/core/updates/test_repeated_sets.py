@@ -134,6 +134,23 @@ def test_a_set_that_a_later_set_has_replaced_succeeds_beside_an_update(monkeypat
     assert scene.command("a>", "RW.AT all GET k") == ["a< step"]
 
 
+@pytest.mark.found_a_bug  # seed 10800079 of --mixed
+def test_a_set_that_a_majority_hides_is_written_again_at_once_if_the_leaseholder_is_among_them(monkeypatch):
+    """Only b gets the first SET before the second. The step of c cannot read the first, and is about to replace both."""
+    monkeypatch.setattr(Scene, "first_buckets", (BucketRules(n=5),))
+    monkeypatch.setattr(Scene, "owner_count", 5)
+    scene = Scene(5, FAST)
+    lines = [("hold", "a>cde"), ("a>", "SET k first"), ("tick", 10), ("hold", "d>ab"), ("d>", "SET k second")]
+    lines += [("stall", "c>abde", "Read", "PrepareStep"), ("c>", "GETSET k step"), ("deliver", "a>cde")]
+    lines += [("deliver",), ("tick", 300)]
+    told = [reply for line in lines for reply in scene.command(*line)]
+    assert "a< OK" in told and "d< OK" in told
+    assert {*told, *scene.command("b>", "RW.AT all GET k")} - {"a< OK", "d< OK"} in (
+        {"c< first", "b< step"},
+        {"c< second", "b< first"},
+    )
+
+
 @pytest.mark.found_a_bug  # seed 7000003 of --mixed
 @pytest.mark.parametrize("far", [("tick", 10), ("crash", "e"), ("cut", "a>e")], ids=lambda line: line[0])
 def test_a_hidden_set_waits_for_the_owners_of_its_datacenter_whatever_distant_ones_do(far, monkeypatch):

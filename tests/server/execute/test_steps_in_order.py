@@ -6,6 +6,8 @@ from urllib.parse import quote
 import pytest
 from tests.server.racing import Grouped, parsed, says
 
+from ringwise.server.commands.collections.lists import READ_AT_ONCE
+
 
 def reply_to_late_step(cluster, key, line, before="PING"):
     """The last owner waits for a grant that is on its way when a SET is acknowledged, and then gets the line."""
@@ -227,6 +229,38 @@ def test_no_step_overtakes_a_message_of_a_step_across_groups_that_is_on_its_way(
     cluster.links[slow.id, far.id] = link
     cluster.until(lambda: len(subscriber) == 2)
     assert subscriber == ["1", "2"]
+
+
+@pytest.mark.found_a_bug  # seed 10700031 of --mixed
+@pytest.mark.parametrize("keys", [["k"], ["k", "other"]], ids=["one group", "across groups"])
+def test_no_step_overtakes_the_message_of_a_step_that_takes_longer_than_a_lease(keys):
+    cluster = Grouped("tagged", 5)
+    slow, far = cluster.others
+    subscriber, held = Subscriber(cluster, far), []
+    first, second = cluster.client(slow), cluster.client(cluster.owners[0])
+    deliver = slow.pubsub.after_delivery
+    slow.pubsub.after_delivery = lambda *given: held.append(given)
+    first(f"EVAL {quote('redis.call([[incr]], KEYS[#KEYS]) ' + COUNTS)} {len(keys)} {' '.join(keys)}")
+    second.start(says(script(COUNTS, "k")))
+    until_ms = cluster.now_ms + 3 * slow.config.request_timeout_ms
+    cluster.until(lambda: cluster.now_ms > until_ms)
+    assert len(subscriber) == 1
+    deliver(*held.pop())
+    cluster.until(lambda: len(subscriber) == 2)
+
+
+@pytest.mark.parametrize("through", [0, 1])
+def test_a_long_read_whose_client_has_gone_holds_no_publisher_up_for_good(through):
+    cluster = Grouped("tagged", 3)
+    node = cluster.nodes[0]
+    for _ in range(3):
+        cluster.ask("RPUSH k" + " x" * READ_AT_ONCE)
+    gone = cluster.client(node)
+    gone.start(says("MULTI; LPOS k other; PUBLISH news x; EXEC"))
+    cluster.until(lambda: node.mutexes.queues)
+    cluster.busy.discard(gone)
+    gone.session.closed()
+    assert cluster.client(cluster.nodes[through])("MULTI; LPOP k; PUBLISH news y; EXEC") == ["x", 0]
 
 
 def test_a_step_on_many_groups_publishes_once_and_a_refused_one_keeps_no_mutex():

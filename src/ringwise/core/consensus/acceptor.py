@@ -15,6 +15,7 @@ from msgspec import Struct, structs
 
 from ringwise.core import turn_end
 from ringwise.core.consensus.vote_table import LOCAL_LANE, GroupVotes, VoteTable, flagged_in
+from ringwise.core.consistency import LOCAL
 from ringwise.core.data import record as records
 from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.keys import BUCKET_BYTES
@@ -114,7 +115,8 @@ class StepAcceptor(VoteTable):
                 vote = self._with_passed_sets(vote, decode_chunk(message.changes))
             if message.is_chosen and not (vote.refused or vote.passed):
                 kind = SyncedWrite if message.is_synced else Write
-                self._replica.write(link, kind(message.id, message.epoch, message.stamp, message.changes))
+                span = messages.ONE_DATACENTER if self.scope_at(message.slot, message.scope) == LOCAL else messages.WIDE
+                self._replica.write(link, kind(message.id, message.epoch, message.stamp, message.changes, span=span))
         if message.keeps:
             self.granter.when_wanted(link.peer, message.slot, message.name, partial(self._want, link, message.name))
         return vote

@@ -35,13 +35,13 @@ NOT_STORED = "a key has changed its kind meanwhile; try again"
 KeyChange: TypeAlias = tuple[LeasedKey, bytes, bytes]
 
 
-def _merged(local: bytes, present: bytes | None, after: bytes) -> bytes:
+def _merged(local: bytes, present: bytes, after: bytes) -> bytes:
     """Returns the record to store after an update has turned this node's record `local` into `after`. If this node's record
     has meanwhile changed to `present`, the result merges `present` and `after`.
 
-    Raises Busy if `present` is None (not in memory), or cannot be merged with `after`. It may also raise PageUnreadable.
+    Raises Busy if `present` cannot be merged with `after`. It may also raise PageUnreadable.
     """
-    if present is None or (present is not local and refuses(present, after)):
+    if present is not local and refuses(present, after):
         raise Busy(NOT_STORED)
     return to_store(local, present, after)
 
@@ -91,9 +91,11 @@ class ChosenChanges(NodeProtocol):
         merged = []
         try:
             for key, local, after in changes:
-                present = self._store.find(key.slot, key.row_key)
+                if (present := self._store.find(key.slot, key.row_key)) is None:  # It has left memory meanwhile.
+                    self._shared.loader.load(key.slot, key.row_key, again, partial(key.failed, 0))
+                    return False
                 state = after if present is local and type(after) is bytes else _merged(local, present, after)
-                merged.append((key, after, present or b"", state, are_own and present is local))
+                merged.append((key, after, present, state, are_own and present is local))
         except PageUnreadable as fault:
             changes[0][0].failed(0, fault.failure)
             return False
@@ -122,6 +124,10 @@ class ChosenChanges(NodeProtocol):
             if overlapping := self._granter.overlapping_set(key.row_key, since_ms):
                 self.racing_sets.raise_set(key, overlapping, after)
         return True
+
+    def is_owner(self, key: LeasedKey) -> bool:
+        """Returns whether the key is still this node's to write. After a wait, it may have been moved or flushed."""
+        return self._peers.me in self._topology.serving[key.slot] and key.row_key.startswith(key.bucket.prefix)
 
     def _batch_for(
         self, changes: Sequence[KeyChange], stored_at: NodeId, again: Callable[[], None], is_chosen: bool
@@ -162,12 +168,18 @@ class Writer:
         self._then = then
 
     def store(self, change: Change) -> bool:
-        """Begins to write a chosen change, whose key must be in memory. Returns False if the write could not begin. That
-        counts as a failed write.
-        """
+        """Begins to write a chosen change. Returns False if the write has failed, or has to wait."""
         # hot path
         changes = [(change, change.record, change.after)]
-        return self.chosen.store(changes, change.stored_at, self._since_ms, self.count_ended, True, True)
+        again = partial(self._store_again, change)
+        return self.chosen.store(changes, change.stored_at, self._since_ms, again, True, True)
+
+    def _store_again(self, change: Change) -> None:
+        change.stored_at = b""  # That node may no longer be an owner.
+        if self.chosen.is_owner(change):
+            self.store(change)
+        else:
+            self.count_ended()
 
     def count_ended(self) -> None:
         self._awaited -= 1

@@ -73,8 +73,8 @@ class UsedKey(Struct, LeasedKey, eq=False):
     def found_linearizable(self, index: int) -> None:
         self.has_votes = True
 
-    def most_owners_lack(self, index: int) -> None:
-        self.is_remnant = self.level.synced or index == SECOND_READ
+    def few_owners_have(self, index: int) -> None:
+        self.is_remnant = True
 
     def found(self, index: int, record: bytes) -> None:
         self._group.found(self, record, index == SECOND_READ)

@@ -145,10 +145,6 @@ class WriteSet:
         reads = self._reads
         queue = self._queue
         changes = [(key, key.local, after) for key, after in afters if after is not key.record]
-        for key, _, _ in changes:
-            if self._shared.store.find(key.slot, key.row_key) is None:  # A pin does not keep "absent" in memory.
-                self._shared.loader.wait_for(key.slot, key.row_key)
-                return False
         if changes:
             reads.expect(len(changes))
             if not keys.chosen.store(changes, stored_at, queue.lease.began_ms, reads.ended, self.is_writing):

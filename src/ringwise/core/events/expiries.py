@@ -152,9 +152,9 @@ class ExpiryEvents(NodeProtocol):
     def _has_doubt(self, bucket: Bucket, expiry: Expiry) -> bool:
         return self._was_away(self._peers.me) or self._reads.may_be_in_step(bucket, key_of(expiry.row_key))
 
-    def note_before_change(self, expiry: Expiry) -> None:
-        """Publishes an expiry at once, because this node is about to replace the expired record. Afterwards no owner could
-        find or confirm the expiry.
+    def note_before_change(self, expiry: Expiry, publish: Publish) -> None:
+        """Hands an expiry to `publish` at once, because this node is about to replace the expired record. Afterwards no owner
+        could find or confirm the expiry.
 
         Nothing is published if this node is already done with the expiry, or if the expiry lies well before this node's
         start.
@@ -164,9 +164,14 @@ class ExpiryEvents(NodeProtocol):
         if is_recent and (bucket := bucket_of(self._shared, expiry.row_key)):
             was_kept = any(each.pop(expiry, None) is not None for each in (self._reading, *self._kept.values()))
             if was_kept or self._is_news(expiry):
-                self._publish(bucket, expiry, was_kept or expiry.ends_ms < self._restarted_ms)
+                publish(bucket, expiry, was_kept or expiry.ends_ms < self._restarted_ms)
 
     # -- those that are kept
+
+    def confirm_later(self, expiry: Expiry) -> None:
+        """Keeps an expiry that this node has to publish if a read confirms it."""
+        self._kept[self._peers.me][expiry] = self._now.now_ms
+        self._timer.after(OWN_DELAY_MS)
 
     def _take_due(self) -> list[Expiry]:
         """Removes the kept expiries whose delay has passed, and returns those that this node has to confirm by a read.
@@ -202,8 +207,7 @@ class ExpiryEvents(NodeProtocol):
         if self._reading.pop(expiry, None) is None or not (bucket := bucket_of(self._shared, expiry.row_key)):
             return
         if record is None and self._now.wall_ms < max(expiry.ends_ms, self._restarted_ms) + KEPT_MS:
-            self._kept[self._peers.me][expiry] = self._now.now_ms
-            self._timer.after(OWN_DELAY_MS)
+            self.confirm_later(expiry)
         elif not record or _confirms(record, expiry):
             self._publish(bucket, expiry, True)
 

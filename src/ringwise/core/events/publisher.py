@@ -55,6 +55,8 @@ class Announcement(Sink):
         self.is_expiry = False  # whether all its events belong to one expiry
         self.expiries: dict[bytes, KeyEvent] = {}  # by key: what goes along with its `expired`
         self.waits_until_ms = 0.0  # Its last event, a `move_to`, waits until then.
+        # The expiries that this run has found, each with its events. They count only with the run, whose record may be old.
+        self.found_expiries: list[tuple[Expiry, Announcement]] = []
         self._found: set[bytes] = set()  # the keys that this run has already changed or examined
 
     # -- while it runs
@@ -66,6 +68,8 @@ class Announcement(Sink):
         """
         self.events = []
         self._found = set()
+        if self.found_expiries:
+            self._publisher.take_expiries_back(self)
         self._publisher.enqueue(self)
 
     def finds_absent(self, key: bytes, record: bytes) -> None:
@@ -84,8 +88,12 @@ class Announcement(Sink):
     def _finds_expiry(self, key: bytes, record: bytes, wall_ms: int) -> None:
         if record and key not in self._found and (expiries := self._publisher.expiries):
             last_ms, what, _ = expiries_around(record, wall_ms)
-            expiries.note_before_change(Expiry(self.bucket.row_key(key), last_ms, what))
+            expiries.note_before_change(Expiry(self.bucket.row_key(key), last_ms, what), self._hold_expiry)
             self._publisher.enqueue(self)
+
+    def _hold_expiry(self, bucket: Bucket, expiry: Expiry, is_late: bool) -> None:
+        self._publisher.enqueue(events := self._publisher.announcement_of(bucket, expiry, is_late))
+        self.found_expiries.append((expiry, events))
 
     def add(self, key: bytes, events: Iterable[Event]) -> None:
         if key not in self._found and self in self._publisher.queue:  # It may have waited for the key's record.
@@ -102,7 +110,15 @@ class Announcement(Sink):
             self.expiries[key] = KeyEvent(self._publisher.primaries(self.bucket.slot_of(key)), after.expiry_ms)
             self.add(key, [EXPIRED])
 
+    def goes_elsewhere(self) -> None:
+        """Discards the events, because the node that gets the change publishes its own."""
+        self.events = []
+        self._publisher.drop(self)
+
     # -- its outcome
+
+    def is_in_key_order(self) -> bool:
+        return self._sink.is_in_key_order()
 
     def is_forwarded(self) -> bool:
         return self._sink.is_forwarded()
@@ -224,6 +240,8 @@ class KeyEvents(NodeProtocol):
             self.queue[announcement] = None
 
     def acknowledge(self, announcement: Announcement) -> None:
+        for _, events in announcement.found_expiries:
+            self.acknowledge(events)
         announcement.is_acknowledged = True
         self._note_due()
         if announcement.events and self.letters:
@@ -233,6 +251,15 @@ class KeyEvents(NodeProtocol):
 
     def drop(self, announcement: Announcement) -> None:
         self.queue.pop(announcement, None)
+        self.take_expiries_back(announcement)
+
+    def take_expiries_back(self, announcement: Announcement) -> None:
+        """Leaves it to a read to confirm the expiries that a change has found, because its run does not count."""
+        for expiry, events in announcement.found_expiries:
+            self.queue.pop(events, None)
+            if self.expiries is not None:
+                self.expiries.confirm_later(expiry)
+        announcement.found_expiries = []
         self._note_due()
 
     def tell(self, bucket: Bucket, key: bytes, event: Event) -> None:
@@ -325,8 +352,11 @@ class KeyEvents(NodeProtocol):
             self.expiries.note_all(expired, done_ms)
 
     def _tell_expiry(self, bucket: Bucket, expiry: Expiry, is_late: bool) -> None:
-        """Queues the events of an expiry for publishing. `is_late` means that this node has first waited for a confirmation
-        of the expiry. The events then carry their age.
+        self.acknowledge(self.announcement_of(bucket, expiry, is_late))
+
+    def announcement_of(self, bucket: Bucket, expiry: Expiry, is_late: bool) -> Announcement:
+        """Returns the events of an expiry. `is_late` means that this node has first waited for a confirmation of the expiry.
+        The events then carry their age.
 
         Each event names the primary of the key's slot, because only that node delivers it to Redis Cluster clients. A node
         that has been away since the expiry had no subscribers at that time, so another owner is preferred as the primary.
@@ -339,7 +369,7 @@ class KeyEvents(NodeProtocol):
         announcement.is_expiry = True
         announcement.add(key, _OF_EXPIRY[expiry.what])
         announcement.expiries[key] = KeyEvent(self.primaries(bucket.slot_of(key), absent), expiry.ends_ms, True, age_ms)
-        self.acknowledge(announcement)
+        return announcement
 
     def _note_vanished(self) -> None:
         """Queues events for the records that the store has dropped without a client's command.
@@ -354,6 +384,6 @@ class KeyEvents(NodeProtocol):
             owners = self._topology.serving[slot_of_row(row_key)]
             if ends_ms <= self._now.wall_ms:
                 if self.expiries is not None:
-                    self.expiries.note_before_change(Expiry(row_key, ends_ms, what))
+                    self.expiries.note_before_change(Expiry(row_key, ends_ms, what), self._tell_expiry)
             elif is_first(owners, self._peers.me, self._peers.is_up) and (bucket := bucket_of(self._shared, row_key)):
                 self.tell(bucket, key_of(row_key), EVICTED)

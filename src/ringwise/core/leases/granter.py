@@ -24,7 +24,7 @@ from msgspec import structs
 
 from ringwise.core import turn_end
 from ringwise.core.cluster.ring import group_row, slot_of_row
-from ringwise.core.data.keys import BUCKET_BYTES, KEY_AT, key_of
+from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging.linearizable import is_linearizable, needs_conversion
 from ringwise.core.data.merging.versions import max_stamp
 from ringwise.core.data.record import CHECKSUM, UNKNOWN
@@ -507,7 +507,7 @@ class Granter(NodeProtocol):
             # The leases of a transaction expire together, by a timer of the transaction.
             for name in [name for name, leaseholder in old if leaseholder[0].id == BULK_ID]:
                 self._leaseholders[name] = *self._leaseholders.pop(name)[:2], self._now.now_ms
-            self._end_early([item for item in old if self._renewed_ms(item[0]) <= late_ms])
+            self._end_early([item for item in old if item[1][0].id != BULK_ID])
         for row_key, _ in list(takewhile(lambda item: item[1][0] <= late_ms, self._doubted.items())):
             del self._doubted[row_key]
         for row_key, _ in list(takewhile(lambda item: item[1][1] <= late_ms, self._sets.items())) if self._sets else ():
@@ -515,24 +515,9 @@ class Granter(NodeProtocol):
         times_ms = [
             next((each[0] for each in self._doubted.values()), inf),
             next((each[1] for each in self._sets.values()), inf),
+            next((each[2] for each in self._leaseholders.values()), inf),
         ]
-        for row_key, (_, _, at_ms) in self._leaseholders.items():
-            times_ms.append(at_ms if at_ms > late_ms else self._renewed_ms(row_key))
-            if at_ms > late_ms:
-                break
         return min(times_ms) + self._timeout_ms
-
-    def _renewed_ms(self, name: bytes) -> float:
-        """Returns the time from which the timeout of a lease counts, which is normally the time of its last renewal.
-
-        A *mutex* is a lease on a name that no key has, by which commands such as RENAME exclude each other (mutex.py). A
-        mutex also counts as renewed while a long script or transaction runs in its slot, because the mutex's holder may be
-        waiting for that work (B6). The lease of a key gets no such extension, because the long work may itself be waiting for
-        that lease.
-        """
-        _, slot, at_ms = self._leaseholders[name]
-        is_mutex = len(name) > KEY_AT and not key_of(name)
-        return self._long_steps.since_ms(slot, at_ms) if is_mutex else at_ms
 
     def _end_early(self, held: list[tuple[bytes, tuple[Asker, int, float]]]) -> None:
         """Ends these leases without a release, and tells their holders.

@@ -2,6 +2,8 @@
 
 They lease a name that no key can have, at the owners of the key. So they can still update the key itself, and as each holds one
 name, none waits for another that waits for it.
+
+Invariant: a mutex is renewed until its command releases it, so every way out of a command has to do that.
 """
 
 from __future__ import annotations
@@ -16,6 +18,9 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import NodeId
 from ringwise.core.consistency import Level
 from ringwise.core.leases.acquirer import Lease, Leases
+from ringwise.core.timers import Timers
+
+RENEWAL_SHARE = 0.25  # of a request timeout
 
 # Starts a command. It gets the function that releases the mutex, and may call that more than once.
 Start: TypeAlias = Callable[[Callable[[], None]], None]
@@ -28,10 +33,13 @@ class Mutexes:
     of one source, exclude each other. The key itself can still be updated meanwhile.
     """
 
-    def __init__(self, me: NodeId, leases: Leases) -> None:
+    def __init__(self, me: NodeId, leases: Leases, timers: Timers, timeout_ms: float) -> None:
         self.me = me
         self.leases = leases
         self.queues: dict[bytes, _Queue] = {}
+        self._now = timers.now
+        self._renewal_ms = RENEWAL_SHARE * timeout_ms
+        self._renewals = timers.watch(self.queues, self._renewal_ms, self._renew)
 
     def enter(self, key: bytes, level: Level, bucket: Bucket, start: Start) -> None:
         """Queues a command for the mutex of a key, and calls `start` as soon as the command holds the mutex, which may be at
@@ -43,6 +51,7 @@ class Mutexes:
         else:
             lease = Lease(self.leases, self._take_answer, self.me, bucket.slot_of(key), name)
             queue = self.queues[name] = _Queue(self, lease, (level, start))
+            self._renewals.note_new()
             queue.begin()
 
     def _take_answer(self, lease: Lease, is_granted: bool) -> None:
@@ -57,11 +66,15 @@ class Mutexes:
         queue = self.queues.get(bucket.row_key(b"", key))
         return queue is not None and (len(queue.waiting) > 1 or self.leases.is_queued(queue.lease))
 
-    def renew(self, key: bytes, bucket: Bucket) -> None:
-        """Extends the key's mutex for the command that holds it. A mutex that is not renewed expires after one request
-        timeout.
-        """
-        self.leases.renew(self.queues[bucket.row_key(b"", key)].lease)
+    def _renew(self, queue: _Queue) -> float:
+        """Renews a mutex if it is held and that is due. Returns when to look at it again."""
+        now_ms = self._now.now_ms
+        lease = queue.lease
+        if not lease.is_held:
+            return now_ms + self._renewal_ms
+        if now_ms >= lease.renewed_ms + self._renewal_ms:
+            self.leases.renew(lease)
+        return lease.renewed_ms + self._renewal_ms
 
 
 class _State(Enum):

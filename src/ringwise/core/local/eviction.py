@@ -172,11 +172,11 @@ class Eviction(NodeProtocol):
         while allowed and (victim := store.victim()):
             allowed -= 1
             keys -= 1
-            if self._topology.stores(self._peers.me, victim[0]):
+            if self._topology.stores(self._peers.me, victim[0]) and victim[1] not in self._shared.guarded:
                 self.evict(*victim)
                 if self._shared.has_key_events:
                     self._shared.note_vanished(*victim[1:])
-            else:  # it may be a late write to a linearizable key, whose owners cannot evict the old value (V10)
+            else:  # It may be a late write to a key that is or becomes linearizable, whose old value cannot be evicted (V10).
                 store.spill(*victim[:2])
         self._keys = keys
         if self.has_buckets:

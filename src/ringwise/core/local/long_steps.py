@@ -1,7 +1,7 @@
 """Steps that run in slices (B6), and the slots in which they do.
 
 A node tells all members of its long steps, again and again. While a slot is *busy* so, no deadline runs for what has to wait for
-such a step: other steps, mutexes, and forwarded requests. If the node dies, hangs or is cut off, they run again.
+such a step: other steps, and forwarded requests. If the node dies, hangs or is cut off, they run again.
 It also tells how slow it is, because requests about other slots may wait behind that work, unread.
 """
 
@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import TypeVar, TypeVarTuple
 
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
@@ -21,9 +20,6 @@ from ringwise.core.peers.messages import BusySlots
 from ringwise.core.peers.requests import Peers
 from ringwise.core.slices import Slices
 from ringwise.core.timers import Signal
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 SHORT_WAITS_MAX = 10  # enough for the pages of a ZINCRBY. A step that waits more often is long
 TELL_TIMEOUTS = 0.1  # request timeouts between two messages
@@ -51,7 +47,7 @@ class LongSteps:
         self._timer = peers.timers.add(self._announce)
         peers.timers.add(slices.go_on, slices.wanted)
 
-    def run(self, slot: int, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
+    def run[*Ts, T](self, slot: int, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
         """Calls `work`, the function of a step, in time slices, and returns its result. If the step turns out to be long,
         `slot` is busy until the step is done.
         """

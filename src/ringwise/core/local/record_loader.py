@@ -119,9 +119,16 @@ class RecordLoader:
 
         def loaded() -> None:
             if self._store.find(slot, row_key) is not None:
-                self._in_line(row_key, succeed)
+                self._in_line(row_key, go_on)
             else:
                 self._fetch(slot, row_key, (succeed, fail))
+
+        def go_on() -> None:
+            if self._store.find(slot, row_key) is not None:
+                succeed()
+            else:  # The record has left memory while an earlier operation was held.
+                del self._loading[number]
+                self.load(slot, row_key, again, refuse)
 
         lost = self._lost.get(row_key)
         if lost is not None and len(lost.waiting) < self._config.cold_queue_max:

@@ -49,6 +49,10 @@ LATE = 13  # the sender may have given up this Forward, or an earlier one of its
 OWNER_IS_UP = 14  # it reaches an owner whose place it should take, so it is no fallback (R2)
 
 
+# The *span* of a write says which owners have to acknowledge it. A narrower write can miss more earlier writes (V5).
+WIDE, ONE_DATACENTER, FEW_OWNERS = SPANS = range(3)
+
+
 class _Message(msgspec.Struct, array_like=True, frozen=True):
     """Each subclass with a tag travels in a frame of its own."""
 
@@ -121,7 +125,11 @@ class KnownDiskMarks(_Message, frozen=True, tag=182):
     linked: dict[NodeId, bytes]  # It has the same meaning as in `Origin`.
 
 
-class Write(_Request, frozen=True, tag=2):
+class _Spanned(_Request, frozen=True, kw_only=True):
+    span: int = WIDE  # As a keyword, it follows the fields of every subclass.
+
+
+class Write(_Spanned, frozen=True, tag=2):
     """States of keys, which the receiver merges into its own. `stamp` is at least that of every version inside."""
 
     stamp: int
@@ -1026,7 +1034,7 @@ def encode_large(write: Write) -> LargeFrame:
     `write.chunk` is not copied.
     """
     body = _encode(msgspec.structs.replace(write, chunk=b""))
-    tail = _encode(write.owner)
+    tail = _encode(write.owner) + _encode(write.span)
     return LargeFrame(body[: -len(tail) - len(_encode(b""))], bytes_header(write.chunk), write.chunk, tail)
 
 

@@ -33,6 +33,8 @@ from operator import and_
 
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
+from ringwise.core.data.keys import is_memory_row
+from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.jobs.remote import RemoteFailed
 from ringwise.core.local.late_writes import written_row
@@ -253,7 +255,12 @@ class SurplusCopies(CopySearch):
             self._has_found = True
 
     def _differs(self, row_key: bytes, theirs: bytes) -> None:
-        if not self._topology.stores(self._peers.me, slot_of_row(row_key)):
+        if self._topology.stores(self._peers.me, slot := slot_of_row(row_key)):
+            return
+        cached = self._store.find(slot, row_key) if is_memory_row(row_key) else None
+        if cached and not is_linearizable(cached) and self._shared.eviction_marks.may_be_remnant(row_key, cached):
+            self._hints.note_unneeded(row_key)  # S7: the owners may have evicted its deletion, and begun the key anew.
+        else:
             self._hints.offer(row_key)
 
     def _unreadable(self) -> bool:

@@ -12,7 +12,7 @@ Everything else in the frame is answered at the end of the turn.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import compress, count
 from operator import itemgetter
@@ -107,6 +107,7 @@ class Replica(NodeProtocol):
         # A worker's merge for the present write. A write waits only once, because the cache may be too small for its pages.
         self._tried: _Tried | None = None
         self._gap_limit = KeyRateLimit()
+        self.on_narrow_write: Callable[[Iterable[tuple[bytes, bytes]], int], None] = lambda _writes, _span: None  # V5
         # The node sends these when this turn's chunks are logged, and in sync mode `batch` synced.
         self.replies: list[tuple[Link, WriteReply | ReadReply]] = []
         self.synced_replies: list[tuple[Link, WriteReply | ReadReply]] = []  # these wait for local/synced_log.py
@@ -143,6 +144,8 @@ class Replica(NodeProtocol):
             self.replies.append((link, WriteReply(message.id, [], [], [(i, refusal) for i in range(len(slots))])))
             self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
             return
+        if message.span:
+            self.on_narrow_write(zip(row_keys, chunk.records, strict=True), message.span)
         is_guarded = self._guarded and type(message) is messages.Sets and not self._guarded.keys().isdisjoint(row_keys)
         is_offer = UNKNOWN in chunk.bases
         if is_offer and any(map(is_linearizable, chunk.records)):
@@ -580,7 +583,7 @@ class Replica(NodeProtocol):
                             if type(record) is bytes
                             else without_waiting(_difference, record, digest)
                         )
-                    except (PageCold, PageUnreadable):
+                    except PageCold, PageUnreadable:
                         cold.append(position)
                         continue
                     if difference is not None:

@@ -39,6 +39,12 @@ class Shown(Sink):
     def hold_back_others(self) -> None:
         self._sink.hold_back_others()
 
+    def goes_elsewhere(self) -> None:
+        self._sink.goes_elsewhere()
+
+    def is_in_key_order(self) -> bool:
+        return self._sink.is_in_key_order()
+
     def is_forwarded(self) -> bool:
         return self._sink.is_forwarded()
 

@@ -52,8 +52,7 @@ def store_changes(shared: SharedState, writer: Writer, changes: Sequence[Change]
             loader.records_of([(later.slot, later.row_key) for later in changes[at:]])
             while find(each.slot, each.row_key) is None:
                 loader.wait_for(each.slot, each.row_key)
-            is_owner = shared.peers.me in shared.topology.serving[each.slot]
-            if not (is_owner and each.row_key.startswith(each.bucket.prefix)):
+            if not writer.chosen.is_owner(each):
                 raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
         writer.store(each)
     all_ended.get()

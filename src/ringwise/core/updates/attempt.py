@@ -334,7 +334,7 @@ class Attempt(Struct, LeasedKey, eq=False):
     def fallback_counted(self, index: int) -> None:
         self._queue.note_fallback()
 
-    def most_owners_lack(self, index: int) -> None:
+    def few_owners_have(self, index: int) -> None:
         self.is_remnant = True
 
     def found(self, index: int, record: bytes) -> None:

@@ -19,10 +19,8 @@ from ringwise.server.execute.group_step import AMONG_ALL, AMONG_LOCAL
 from ringwise.server.execute.plan import PlanView
 from ringwise.wire.resp import Request
 
-AT_ONCE = 64  # mutexes that it asks for, renews or ends in one turn
+AT_ONCE = 64  # mutexes that it asks for or ends in one turn
 LOOK_MS = 5  # So often it looks whether a request has been queued.
-RENEWAL_SHARE = 0.25  # of a request timeout
-RENEWALS_MAX = 400  # then the command has crashed, because no attempt lasts so long
 
 
 def mutex_for(call: Call, level: Level, needed: int = AMONG_LOCAL) -> int:
@@ -33,11 +31,26 @@ def mutex_for(call: Call, level: Level, needed: int = AMONG_LOCAL) -> int:
 def take_mutex(view: PlanView, key: bytes, mutex: int) -> Leave:
     """Waits for the mutex that orders the messages of steps on the group of `key`, and returns the function that releases it.
     It first waits for the earlier commands of the connection, whose messages and writes have to come first.
+
+    A command whose client is gone may never end. So its mutex is released within a request timeout.
     """
     call = view.call
     level = LOCAL_QUORUM if mutex == AMONG_LOCAL else QUORUM
     wait(partial(call.client.replies.after_earlier, call.batch, call.index))
-    leave: Leave = wait(partial(view.node.publishing_order.enter, key, level, view.bucket))
+    node = view.node
+    held: list[Leave] = [wait(partial(node.publishing_order.enter, key, level, view.bucket))]
+
+    def leave(channels: Iterable[Channel]) -> None:
+        if held:
+            held.pop()(channels)
+
+    def look() -> None:
+        if call.client.transport.gone:
+            leave(())
+        elif held:
+            node.after(node.config.request_timeout_ms, look)
+
+    node.after(node.config.request_timeout_ms, look)
     return leave
 
 
@@ -122,7 +135,6 @@ class StepMutexes:
             self._held[group] = end
             awaited.remove(group)
             if not awaited:
-                self._keep(groups, term, RENEWALS_MAX)
                 go_on()
 
         def look() -> None:
@@ -135,12 +147,3 @@ class StepMutexes:
             self._node.after(LOOK_MS, look)
         for group in groups:
             self._node.mutexes.enter(mutex_name(group), QUORUM, self._bucket, partial(entered, group))
-
-    def _keep(self, groups: list[bytes], term: int, renewals: int) -> None:
-        def renew() -> None:
-            if term == self._term and renewals:
-                for group in groups:
-                    self._node.mutexes.renew(mutex_name(group), self._bucket)
-                self._keep(groups, term, renewals - 1)
-
-        self._node.after(RENEWAL_SHARE * self._node.config.request_timeout_ms, renew)

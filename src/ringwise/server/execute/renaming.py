@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 from msgspec import msgpack
 
@@ -24,8 +24,6 @@ from ringwise.core.operations.source_changes import (
 from ringwise.core.operations.table import Step, name_of
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.node_interface import Node
-
-T = TypeVar("T")
 
 ROUNDS_MAX = 16
 CHANGES_AT_ONCE = 100  # a few milliseconds
@@ -105,7 +103,7 @@ class Renaming(NamedTuple):
             step = Step(name_of(put_changes), (*head, msgpack.encode(some)))
             self.view.outcome(partial(to.run, self.target, step, self.view.call.level))
 
-    def _in_worker(self, job: Callable[[], T]) -> T:
+    def _in_worker[T](self, job: Callable[[], T]) -> T:
         if isinstance(result := wait(partial(self.to.compute, job)), BaseException):
             raise result
         return cast("T", result)

@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, ExitStack, closing
 from functools import partial, reduce
 from itertools import chain, groupby
 from operator import add, itemgetter, xor
-from typing import NamedTuple, TypeAlias, TypeVar, cast
+from typing import NamedTuple, TypeAlias, cast
 
 from xxhash import xxh3_64_intdigest
 
@@ -50,6 +50,7 @@ from ringwise.core.data.plain_records import are_simple, have_own_checksums
 from ringwise.core.data.record import ROWS_BODY_AT, is_intact, state_of
 from ringwise.core.data.row_batch import Run
 from ringwise.core.errors import RecordDamaged
+from ringwise.core.local.eviction_marks import MARKS, NO_MARK, decode_marks
 from ringwise.core.local.late_writes import LATE, written_row
 from ringwise.core.local.step_rows import STEPS, StoredStep, as_late_write, steps_in, with_change
 from ringwise.core.operations.decision import is_commit
@@ -62,8 +63,6 @@ from ringwise.storage.engine import Engine
 from ringwise.storage.errors import BackupUnusable, StorageError
 from ringwise.storage.integrity.contents import SECTION_BYTES, key_ranges
 from ringwise.storage.integrity.verification import StoredRow
-
-S = TypeVar("S", bound=Sequence[int])
 
 EVERY_SLOT = range(ALL_SLOTS)
 SLOTS_AT_ONCE = 512  # The tables of contents of so many slots are decoded at a time.
@@ -92,10 +91,13 @@ class Unsettled(NamedTuple):
 
     A late write is an ordinary write that a node has acknowledged without knowing that its key is linearizable. A pending
     change is one that owners have accepted in Paxos, and may not have applied. Both lists are sorted by storage key.
+
+    The hints also have the eviction marks, which tell whether a snapshot that lacks a cached key may have evicted it.
     """
 
     late: list[StoredRow]  # of linearizable keys (V10)
     pending: list[StoredRow]  # the changes that the next leaseholder of each group would finish (R12)
+    marks: Mapping[bytes, int] = {}  # by bucket prefix: no evicted record has a greater stamp (S7)
 
 
 def records_in(backup: Backup, buckets: Container[bytes] | None = None) -> Iterator[tuple[int, bytes, bytes]]:
@@ -142,7 +144,10 @@ def unsettled_in(backup: Backup, hints: Iterable[Hint], record_of: Callable[[Uns
     topology.install(backup.document)
     late: list[StoredRow] = []
     lanes: defaultdict[tuple[bytes, str], list[StoredStep]] = defaultdict(list)
+    marks_of: dict[NodeId, dict[bytes, int]] = {node: {} for node in backup.snapshots}
     for node, key, state in hints:
+        if key == MARKS:
+            marks_of[node] = decode_marks(state)
         if key.startswith(LATE):
             row_key = written_row(key)
             slot = slot_of_row(row_key)
@@ -153,9 +158,11 @@ def unsettled_in(backup: Backup, hints: Iterable[Hint], record_of: Callable[[Uns
     late.sort()
     newest = (max(steps, key=lambda step: (step.ballot, not step.changes)) for steps in lanes.values())
     changes = [step.changes for step in newest if step.changes]
-    without_intents = Unsettled(late, _pending_rows(changes, ()))
-    commits = _commits(changes, prefixes_of(backup.document), partial(record_of, without_intents))
-    return Unsettled(late, _pending_rows(changes, commits))
+    live = prefixes_of(backup.document)
+    marks = {prefix: max(own.get(prefix, NO_MARK) for own in marks_of.values()) for prefix in live}
+    without_intents = Unsettled(late, _pending_rows(changes, ()), marks)
+    commits = _commits(changes, live, partial(record_of, without_intents))
+    return Unsettled(late, _pending_rows(changes, commits), marks)
 
 
 def _commits(changes: list[bytes], live: Collection[bytes], record_of: Callable[[bytes], bytes]) -> set[bytes]:
@@ -277,7 +284,7 @@ class BackupReader:
             copies[_LATE] = iter([_run_of(unsettled.late, some, wanted)])
             copies[_PENDING] = iter([_run_of(unsettled.pending, some, wanted)])
             for runs in _side_by_side(copies):
-                yield self._merged_run(runs, sources)
+                yield self._merged_run(runs, sources, unsettled.marks)
 
     def _checked_runs(self, node: NodeId, sections: Mapping[bytes, Section]) -> Iterator[Run]:
         """Yields runs with the rows that the snapshot of `node` has in these sections, and checks the rows against the
@@ -302,7 +309,9 @@ class BackupReader:
             self._damage[node] = f"{snapshot.path} is damaged: {error}"
             raise BackupUnusable(self._damage[node]) from error
 
-    def _merged_run(self, runs: Mapping[NodeId, Run], sources: Mapping[NodeId, Mapping[bytes, Section]]) -> Run:
+    def _merged_run(
+        self, runs: Mapping[NodeId, Run], sources: Mapping[NodeId, Mapping[bytes, Section]], marks: Mapping[bytes, int]
+    ) -> Run:
         """Merges the runs that several sources have for one range of keys into a single run, with one record for each key.
 
         A source is a node's snapshot, or one of the two lists of `Unsettled`. Most rows have equal copies, and are passed on
@@ -323,11 +332,15 @@ class BackupReader:
                 if key in found:
                     found[key].append((source, record))
         for key, copies in found.items():
-            records[key] = self._merged_row(key, copies, sources)
+            records[key] = self._merged_row(key, copies, sources, marks.get(key[_PREFIX], NO_MARK))
         return sorted(filter(_record_in, records.items()), key=_key_in)
 
     def _merged_row(
-        self, key: bytes, found: list[tuple[NodeId, bytes]], sources: Mapping[NodeId, Mapping[bytes, Section]]
+        self,
+        key: bytes,
+        found: list[tuple[NodeId, bytes]],
+        sources: Mapping[NodeId, Mapping[bytes, Section]],
+        mark: int,
     ) -> bytes:
         """Returns the merged record of one storage key, or b"" if the key is to be left out.
 
@@ -340,21 +353,29 @@ class BackupReader:
                 copies.update(dict.fromkeys(sources[source][key[:SECTION_BYTES]].nodes, record))
         late = [record for source, record in found if source == _LATE]
         changes = [record for source, record in found if source == _PENDING]
-        return self._merged(*split_storage_key(key), dict(sorted(copies.items())), late, changes)
+        return self._merged(*split_storage_key(key), dict(sorted(copies.items())), late, changes, mark)
 
     def _merged(
-        self, slot: int, row_key: bytes, copies: Mapping[NodeId, bytes], late: list[bytes], changes: list[bytes]
+        self,
+        slot: int,
+        row_key: bytes,
+        copies: Mapping[NodeId, bytes],
+        late: list[bytes],
+        changes: list[bytes],
+        mark: int,
     ) -> bytes:
         """Merges the nodes' `copies` of a key with the key's unsettled writes, and returns the record. `late` has the
         ordinary writes among those, and `changes` has the changes accepted in Paxos.
 
         Returns b"" if the key is to be left out. That happens to an ordinary key of a `memory` bucket if a majority of its
-        owners in some data centre lacks the key. Those owners may have evicted a later value (S7).
+        owners in some data centre lacks the key, and no copy is above the bucket's eviction `mark`. Those owners may have
+        evicted a later value (S7).
         """
         topology = self._topology
         accepted = map(is_linearizable, map(conversion.without_promise, copies.values()))
         is_cached = is_memory_row(row_key) and not any(accepted)
-        if is_cached and topology.may_be_alone(slot, self._snapshots.keys() - copies.keys()):
+        is_rare = is_cached and topology.may_be_alone(slot, self._snapshots.keys() - copies.keys())
+        if is_rare and mark and max(map(versions.max_stamp, copies.values()), default=0) <= mark:
             return b""  # S7: the others may have evicted a later write
         merge = partial(merge_copies, copies, topology.sets[topology.owner_set[slot]], self._snapshots)
         record = merge(late) if copies or late else b""
@@ -418,7 +439,7 @@ def _side_by_side(sources: Mapping[NodeId, Iterator[Run]]) -> Iterator[dict[Node
         heads = {source: heads[source][end:] for source, end in ends.items()}
 
 
-def _divided(slots: S) -> Iterator[S]:
+def _divided[S: Sequence[int]](slots: S) -> Iterator[S]:
     return (cast("S", slots[at : at + SLOTS_AT_ONCE]) for at in range(0, len(slots), SLOTS_AT_ONCE))
 
 

@@ -237,6 +237,13 @@ def placement_in(stub: bytes) -> tuple[Sequence[Sibling], Progress]:
     return content.others, Progress.of(content, content.missing)
 
 
+def head_of_change(change: bytes) -> bytes:
+    """Returns the record in a change as it is sent, without the content that a stub, a patch or a long string stands for."""
+    if is_stub(change):
+        return head_in(change)
+    return patches.head_in(change) if patches.is_patch(change) else records.head_of(change)
+
+
 def head_in(stub: bytes) -> bytes:
     """Returns a record without members that has the causal context and the greatest timestamp of a peer's large collection.
 

@@ -218,7 +218,7 @@ class ReadQuorum(NodeProtocol):
                 if is_checksum and type(record) is not LargeString
                 else without_waiting(collection_sync.question, record, names)
             )
-        except (PageCold, PageUnreadable):  # an owner that differs then answers with a stub
+        except PageCold, PageUnreadable:  # an owner that differs then answers with a stub
             return record[:8]
 
     def ask_more(self, batch: ReadBatch, extra: int = 0) -> None:

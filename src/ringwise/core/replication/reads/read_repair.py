@@ -205,16 +205,18 @@ class ReadRepair(NodeProtocol):
                 about = None if (some := batch.names(position)) is None else lambda: some
                 self._linearizable.read(key_of(row_key), sink, index, batch.bucket, about, ordered=False)
                 return
-        if position in batch.raw and batch.owned and batch.bucket and batch.bucket.rules.evicts:
-            have = len(others) - others.count(b"")
-            lack = len(others) - have if batch.records[position] else _copies_read(batch, position) - have
-            is_under_way = (
-                wall_of(versions.max_stamp(record)) >= self._now.wall_ms - 2 * self._config.request_timeout_ms
-            )
-            # S7: a linearizable flag would keep an old value for good, so then one owner without it is enough.
-            is_rare = lack if is_synced else 2 * lack > len(batch.replicas.owners)
-            if is_rare and not is_under_way and self._shared.eviction_marks.may_be_remnant(row_key, record):
-                sink.most_owners_lack(index)
+        is_cached = batch.bucket is not None and batch.bucket.rules.evicts
+        if is_cached and (lack := self._may_have_evicted(batch, position, record, others)):
+            copies = len(batch.replicas.owners)
+            have = _copies_read(batch, position) - lack
+            if 2 * have < copies and position not in batch.raw and not is_flagged:
+                self._show(batch, position, record)  # S7: a repair could make an outdated copy that of a majority.
+                return
+            # An update keeps the record only if half of the owners in this data centre have shown it. A linearizable flag
+            # would keep an old value for good, so then one owner without the record is enough to drop it.
+            near = sum(owner not in self._topology.distant for owner in batch.replicas.owners)
+            if position in batch.raw and batch.owned and (is_synced or 2 * have < near):
+                sink.few_owners_have(index)
         names = batch.names(position)
         if not (batch.owned or is_flagged) and names is None:
             self._keep(row_key, record)
@@ -235,6 +237,16 @@ class ReadRepair(NodeProtocol):
             if self._is_due(batch, position, record) and self._topology.formed and not self._store.failed:
                 self._turn.asked |= turn_end.READ_REPAIRS
                 self.merged.append(MergedRecord(slot, row_key, record, 1, NULL_SINK, 0, names, batch.replicas.scope))
+
+    def _may_have_evicted(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes]) -> int:
+        """Returns how many owners have answered a read without the cached key, and may have evicted a later write than the
+        merged `record` (S7).
+        """
+        have = len(others) - others.count(b"")
+        lack = len(others) - have if batch.records[position] else _copies_read(batch, position) - have
+        is_under_way = wall_of(versions.max_stamp(record)) >= self._now.wall_ms - 2 * self._config.request_timeout_ms
+        is_doubtful = not is_under_way and self._shared.eviction_marks.may_be_remnant(batch.row_keys[position], record)
+        return lack if is_doubtful else 0
 
     def _show_stored(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes]) -> None:
         """Answers a read after its repair: enough owners have now stored the merged `record`.

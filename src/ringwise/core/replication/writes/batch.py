@@ -29,7 +29,7 @@ from ringwise.core.data.types.counter import is_value
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.batch import AWAITS_LOG, LATER, OPEN, BatchRequest, QuorumBatch
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import Answer, NodeId, WriteReply
+from ringwise.core.peers.messages import FEW_OWNERS, ONE_DATACENTER, WIDE, Answer, NodeId, WriteReply
 from ringwise.core.replication.batch_groups import GROUP_SHIFT, INTERNAL
 from ringwise.core.sink import Sink
 
@@ -45,7 +45,6 @@ class IssuedWrite(NamedTuple):
     record: bytes
     blind: bool  # It is a plain SET, which replaces all versions that its coordinator had.
     is_abandoned: Callable[[], bool] = lambda: False  # tells whether its client may have given up (R22)
-    has_ended_locally: bool = False  # It was answered after a majority of its own data centre alone.
 
 
 class AnswerCounter(Protocol):
@@ -130,6 +129,13 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         If so, a write may succeed without reaching any owner that has an earlier write with a greater timestamp (V5).
         """
         return 2 * self.need <= len(self.replicas.owners)
+
+    @property
+    def span(self) -> int:
+        """Returns which owners have to acknowledge the writes. A repair has no new writes, so it counts as WIDE."""
+        if self.is_repair:
+            return WIDE
+        return FEW_OWNERS if self.below_majority else ONE_DATACENTER if self.replicas.distant else WIDE
 
     @property
     def prefix(self) -> bytes:

@@ -9,7 +9,7 @@ Invariant: nothing is sent, and no own acknowledgement counts, before the batch 
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Container, Sequence
 from itertools import compress, count
 
@@ -74,6 +74,7 @@ class WriteQuorum(NodeProtocol):
         self._hints = hints
         self._fallbacks = fallbacks
         self._shadowed_writes = ShadowedWrites(shared, batches, linearizable)
+        self.note_narrow = self._shadowed_writes.note_narrow
         self.relays = RelaySender(shared, self)
         self.unlogged: list[WriteBatch] = []  # the end of the turn takes them, and calls `count_logged` when it is time
         self.unsynced: list[WriteBatch] = []  # like `unlogged`, but these wait for the disk in every sync mode
@@ -218,12 +219,12 @@ class WriteQuorum(NodeProtocol):
         try:
             chunk = self._chunk(request)
         except PageUnreadable:
-            chunk = encode_offers([(*row[:2], b"", row[3]) for row in picker(request.positions)(batch.rows)])
+            chunk = encode_offers([(row[0], row[1], b"", row[3]) for row in picker(request.positions)(batch.rows)])
         kind = messages.Write
         if batch.is_synced:
             kind = messages.SpareWrite if batch.are_others_spare else messages.SyncedWrite
         kind = messages.Sets if batch.blind and batch.need > 1 else kind
-        write = kind(request.id, batch.epoch, self._clock.last, chunk, request.stands_for)
+        write = kind(request.id, batch.epoch, self._clock.last, chunk, request.stands_for, span=batch.span)
         return encode(write) if len(chunk) < LARGE_BYTES else messages.encode_large(write)
 
     def _chunk(self, request: WriteRequest) -> bytes:
@@ -238,7 +239,10 @@ class WriteQuorum(NodeProtocol):
         if request.is_far_behind:  # no patch of a large string fits its state, and it has not fetched the string
             rows = picker(positions)(batch.rows)
             return encode_rows(
-                [(*row[:3], row[3].encoded() if type(row[3]) is LargeString else row[3]) for row in rows]
+                [
+                    (slot, row_key, base, record.encoded() if type(record) is LargeString else record)
+                    for slot, row_key, base, record, _, _ in rows
+                ]
             )
         offered = self._to_offer(batch, request.peer, positions) if batch.has_collections else ()
         if len(positions) == len(batch.rows) and not offered:
@@ -394,7 +398,10 @@ class WriteQuorum(NodeProtocol):
         objections = batch.objections
         batch.objections = ()
         stamps = batch.greater_stamps
-        objectors = Counter(position for _, _, positions in objections for position in positions)
+        objectors = defaultdict[int, set[NodeId]](set)
+        for request, _, positions in objections:
+            for position in positions:
+                objectors[position].add(request.owner)
         for request, reply, positions in objections:
             for at, stamp in reply.higher:
                 if (position := request.positions[at]) not in spared:
@@ -406,16 +413,24 @@ class WriteQuorum(NodeProtocol):
         for request, _, positions in objections:
             self._count(batch, request.owner, [i for i in positions if i not in spared])
 
-    def _note_contest(self, batch: WriteBatch, position: int, reply: WriteReply, at: int, objectors: int) -> None:
+    def _note_contest(
+        self, batch: WriteBatch, position: int, reply: WriteReply, at: int, objectors: set[NodeId]
+    ) -> None:
         """Adds a hidden SET to `batch.contested` if an update may have read the SET's value (V5).
 
-        `position` is the SET's index in the batch, and `at` is its index in the objection `reply`. `objectors` is the number
-        of owners that have objected to the SET.
+        `position` is the SET's index in the batch, and `at` is its index in the objection `reply`. `objectors` are the owners
+        that have objected to the SET.
         """
         row_key = batch.row_keys[position]
         replicas = batch.sets[position]
-        if batch.need > 2 and objectors < len(replicas.writers) - 1:
-            if at in reply.contested or self._leaseholder_of(row_key):
+        if batch.need > 2 and len(objectors) < len(replicas.writers) - 1:
+            named = {each for other, each in zip(reply.contested, reply.leaseholders, strict=False) if other == at}
+            if own := self._leaseholder_of(row_key):
+                named.add(own)
+            # If the other owners are no majority, an objector has granted the lease of each update that can read the SET.
+            are_others_few = 2 * (len(replicas.writers) - len(objectors)) <= len(replicas.owners)
+            can_tell = are_others_few and named <= {self._me, *objectors}
+            if named and not (can_tell and self._is_unread_here(batch, position)):
                 batch.contested += ((position, batch.may_follow_greater_stamp(position)),)
         elif not batch.below_majority:
             # The leaseholder is this node or an owner that objects, so it can tell.
@@ -424,6 +439,15 @@ class WriteQuorum(NodeProtocol):
                 self._batches.proposed, row_key, batch.records[position], batch.greater_stamps[position]
             ):
                 batch.contested += ((position, False),)
+
+    def _is_unread_here(self, batch: WriteBatch, position: int) -> bool:
+        """Returns whether this node still has the hidden SET, and no update of its own has read it."""
+        row_key = batch.row_keys[position]
+        record = batch.records[position]
+        local = self._store.find(batch.slots[position], row_key)
+        if not local or versions.is_replaced(record, local):
+            return False
+        return not has_found(self._batches.proposed, row_key, record, batch.greater_stamps[position])
 
     def _contested(self, batch: WriteBatch) -> set[int]:
         """Returns the positions of the hidden SETs that must not be written again yet, because an update may have read them
@@ -531,7 +555,7 @@ class WriteQuorum(NodeProtocol):
             self._fallbacks.counted(batch.row_keys[i], reading=False)
             sinks[i].fallback_counted(indexes[i])
         if batch.replicas.distant:
-            self._shadowed_writes.remember_local(batch, reached)
+            self.note_narrow(((batch.row_keys[i], records[i]) for i in reached), batch.span)
         if batch.below_majority or batch.greater_stamps:
             reached = self._shadowed_writes.complete(batch, reached)
         if batch.behind_pending and not (batch.below_majority or batch.replicas.distant):

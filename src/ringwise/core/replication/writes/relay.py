@@ -84,7 +84,9 @@ class RelaySender(NodeProtocol):
             self, relay, {each.peer: each for each in requests}, self._peers.next_id(), self._now.now_ms
         )
         others = [each.peer for each in requests if each is not relay]
-        message = RelayWrite(crossing.id, relay.batch.epoch, self._clock.last, chunk, b"", count, others)
+        message = RelayWrite(
+            crossing.id, relay.batch.epoch, self._clock.last, chunk, b"", count, others, span=relay.batch.span
+        )
         if not self._peers.ask(relay.peer, crossing, encode(message)):
             return False
         self._crossings[crossing.id] = crossing
@@ -173,7 +175,7 @@ class Relay(NodeProtocol):
         self._replica.write(link, message)
         peers = self._peers
         request = _PassedOn(peers, link, message, {}, peers.next_id(), self._now.now_ms)
-        frame = encode(Write(request.id, message.epoch, message.stamp, message.chunk))
+        frame = encode(Write(request.id, message.epoch, message.stamp, message.chunk, span=message.span))
         for owner in message.others:
             if not (self._may_pass_on(link, message, owner) and peers.ask(owner, request, frame)):
                 request.lost(owner)

@@ -7,8 +7,9 @@ that stamp can hide it. Other replacements must stay as they are, because a late
 coordinator remembers the writes that a greater stamp can hide: those that are under way, and for a while those that ended before
 more than half of the owners had answered.
 
-If a replacement has ended at a local majority, the greater stamp may be that of a later write, or of an earlier one in another
-data centre. A stamp does not tell which, so a SET that needs other data centres gets UNKNOWN.
+A replacement may be *narrower* than the SET: it has needed only one data centre, or only a few owners. Once it has ended, the
+greater stamp may be that of a later write, or of an earlier one that it has missed. A stamp does not tell which, so the SET gets
+UNKNOWN. So does a SET whose narrower replacement has another coordinator, which may have answered already.
 
 An update may have found the SET before W owners have acknowledged it. A second write would then take effect again, so the
 coordinator first waits for the updates that are under way (`WriteQuorum._note_contest`).
@@ -18,20 +19,24 @@ An abandoned SET is never raised (R22), because the greater stamp may be that of
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from math import inf
 
 from ringwise.core.consistency import LOCAL_QUORUM, STRONG
+from ringwise.core.data.causal_context import DotSet
+from ringwise.core.data.collections.collection_sync import head_of_change
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
+from ringwise.core.data.merging.validation import is_state_or_delta
 from ringwise.core.data.record import Dot, Sibling, head_of
 from ringwise.core.errors import Failure, Flushed, UnknownOutcome
 from ringwise.core.hybrid_clock import stamp_above
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.operations.table import READ_LATEST, Step
+from ringwise.core.peers.messages import SPANS
 from ringwise.core.replication.routes import ByConsensus
 from ringwise.core.replication.writes.batch import IssuedWrite, WriteBatch, WriteBatches, WriteId
 from ringwise.core.sink import Then
@@ -53,6 +58,9 @@ class ShadowedWrites(NodeProtocol):
         # Ended writes that a greater stamp can hide, in two generations.
         self._ended: dict[WriteId, IssuedWrite] = {}
         self._ended_before: dict[WriteId, IssuedWrite] = {}
+        # By row key and span: the dots that narrow writes have seen, in the same generations.
+        self._seen: dict[tuple[bytes, int], DotSet] = {}
+        self._seen_before: dict[tuple[bytes, int], DotSet] = {}
         self._next_generation_ms = 0.0
         self._timer = self._timers.add(self._forget_old)
 
@@ -88,7 +96,7 @@ class ShadowedWrites(NodeProtocol):
         local = self._store.find(batch.slots[position], row_key)
         if not (local and version and self._is_replaced(batch, position)):
             return True
-        find_write = partial(self._find_write, batch, row_key)
+        find_write = partial(self._find_write, row_key)
         replacement = find_replacement(head_of(local), version, find_write)
         if replacement is None:
             return False
@@ -164,17 +172,18 @@ class ShadowedWrites(NodeProtocol):
         is_abandoned = sink.is_abandoned(index)
         # A fallback node may have handed its copy over, and have no record any more.
         if local_record and versions.version_at(local_record, version.actor, version.counter) is None:
-            find_write = partial(self._find_write, batch, row_key)
+            find_write = partial(self._find_write, row_key)
             replacement = find_replacement(local_record, version, find_write)
+            if replacement is None and self._may_hide_narrow_replacement(batch, position, version, local_record):
+                self._fail(
+                    batch, position, Failure("a write at a weaker level has replaced it, and is hidden by another")
+                )
+                return
             if replacement is None or replacement.stamp > greater_stamp:
                 same = self._batches.open_internal(slot, row_key, batch.need, False, batch)
                 self._batches.add(same, slot, row_key, local_record, local_record, sink, index)
                 return
-            if (issued := find_write(replacement.dot)) and issued.has_ended_locally:
-                self._fail(
-                    batch, position, Failure("a write at a local level has replaced it, and is hidden by another")
-                )
-                return
+            issued = find_write(replacement.dot)
             version = replacement
             is_abandoned = issued is not None and issued.is_abandoned()
             context = versions.context_with_version(context, version, local_record)
@@ -204,28 +213,40 @@ class ShadowedWrites(NodeProtocol):
         self._loading -= 1
         self._fail(batch, position, error)
 
-    def _find_write(self, replaced: WriteBatch, row_key: bytes, dot: Dot) -> IssuedWrite | None:
+    def _find_write(self, row_key: bytes, dot: Dot) -> IssuedWrite | None:
         """Returns the write that has created the version `dot` of the key, or None if that write is neither running nor
         remembered.
-
-        `replaced` is the batch of the hidden SET. If that batch waits only for this data centre, the result is also None for
-        a write that has succeeded at a majority of this data centre alone.
         """
         write_id = row_key, dot
-        write = self._batches.find_write(row_key, dot) or self._ended.get(write_id) or self._ended_before.get(write_id)
-        return None if write and write.has_ended_locally and replaced.replicas.distant else write
+        return self._batches.find_write(row_key, dot) or self._ended.get(write_id) or self._ended_before.get(write_id)
 
-    def remember_local(self, batch: WriteBatch, positions: Sequence[int]) -> None:
-        """Remembers that the writes at these positions have succeeded at a majority of this data centre alone.
+    def note_narrow(self, writes: Iterable[tuple[bytes, bytes]], span: int) -> None:
+        """Notes what writes with this span have seen, which have ended on this node, or have come from another coordinator.
 
-        Such writes must never be repeated with a newer stamp. They are remembered only while a SET that waits for other data
-        centres is under way. One of them may have replaced that SET, and would otherwise be repeated in the SET's place.
+        Each write is a row key and a record. They are noted only while a wider SET is under way, which they may have replaced.
         """
-        if self._loading or any(sent.blind and not sent.replicas.distant for sent in self._batches.sent.values()):
-            for position in () if batch.below_majority else positions:
-                for write_id, write in batch.writes_at(position, self._dots.prefix):
-                    self._ended[write_id] = write._replace(has_ended_locally=True)
-                    self._timer.at(self._next_generation_ms)
+        if self._loading or any(sent.blind and sent.span < span for sent in self._batches.sent.values()):
+            for row_key, record in writes:
+                if record and is_state_or_delta(head := head_of_change(record)):
+                    self._seen.setdefault((row_key, span), DotSet()).update(versions.seen_dots(head))
+            self._timer.at(self._next_generation_ms)
+
+    def _may_hide_narrow_replacement(self, batch: WriteBatch, position: int, replaced: Sibling, local: bytes) -> bool:
+        """Returns whether a narrower write may have replaced the SET at this position, and be hidden by the greater stamp.
+
+        `replaced` is the SET's version, and `local` is this node's record, which no longer has that version.
+        """
+        greater_stamp = batch.greater_stamps[position]
+        stamps = [each.stamp for each in versions.living_versions(head_of(local))]
+        if max(stamps, default=0) > greater_stamp or not any(replaced.stamp < each < greater_stamp for each in stamps):
+            return False
+        narrower = [(batch.row_keys[position], span) for span in SPANS[batch.span + 1 :]]
+        return any(
+            seen[each].has(*replaced.dot)
+            for seen in (self._seen, self._seen_before)
+            for each in narrower
+            if each in seen
+        )
 
     def remember(self, batch: WriteBatch, positions: Sequence[int]) -> None:
         """Remembers the finished writes at these positions for a while, because a greater stamp at another owner may still
@@ -251,8 +272,11 @@ class ShadowedWrites(NodeProtocol):
         if self._now.now_ms >= self._next_generation_ms:
             self._ended_before = self._ended
             self._ended = {}
+            self._seen_before = self._seen
+            self._seen = {}
             self._next_generation_ms = self._now.now_ms + 2 * self._timeout_ms
-        return self._next_generation_ms if self._ended or self._ended_before else inf
+        has_any = self._ended or self._ended_before or self._seen or self._seen_before
+        return self._next_generation_ms if has_any else inf
 
 
 def find_replacement(

@@ -457,7 +457,8 @@ class WriteCoordinator(NodeProtocol):
     ) -> None:
         stamp = self._clock.issue()
         forwarded = messages.ForwardedWrite(key, level.name.encode(), stamp, write, blind, False, bucket.number)
-        self._forwarding.send(forwarded, slot, sink, index)
+        is_ordered = not (self._shared.has_key_events and sink.is_in_key_order())
+        self._forwarding.send(forwarded, slot, sink, index, ordered=is_ordered)
 
     def _write_merged(self) -> None:
         """Begins the read repairs that reads have asked for in this iteration of the event loop (R3)."""
