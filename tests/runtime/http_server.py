@@ -10,6 +10,7 @@ from typing import Any
 
 import uvloop
 from prometheus_client import CollectorRegistry
+from tests.runtime.certificates import certificates, trusting
 from tests.runtime.helpers import PATIENCE_S, IdleNode, until
 from tests.server.fake import FakeNode
 
@@ -46,7 +47,7 @@ class Port:
         self.writers: list[asyncio.StreamWriter] = []
 
     async def open(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        reader, writer = await asyncio.open_connection(*self.address)
+        reader, writer = await asyncio.open_connection(*self.address, ssl=trusting() if self.server._tls else None)
         self.writers.append(writer)
         return reader, writer
 
@@ -79,16 +80,17 @@ def run(
     *,
     delay: bool = False,
     passwords: Passwords | None = None,
+    has_tls: bool = False,
 ) -> None:
     async def main() -> None:
-        async with opened(limits, delay=delay, passwords=passwords) as port:
+        async with opened(limits, delay=delay, passwords=passwords, has_tls=has_tls) as port:
             await asyncio.wait_for(test(port), PATIENCE_S)
 
     uvloop.run(main())
 
 
 @asynccontextmanager
-async def opened(limits: Limits, *, delay: bool, passwords: Passwords | None) -> AsyncIterator[Port]:
+async def opened(limits: Limits, *, delay: bool, passwords: Passwords | None, has_tls: bool) -> AsyncIterator[Port]:
     loop = asyncio.get_running_loop()
     unexpected: list[dict[str, Any]] = []
     loop.set_exception_handler(lambda _, context: unexpected.append(context))
@@ -98,7 +100,8 @@ async def opened(limits: Limits, *, delay: bool, passwords: Passwords | None) ->
         unexpected.append({"exception": error})
 
     turn = Turn(loop, node, node, lambda: None, fail)
-    server = HttpServer(loop, turn, node, CollectorRegistry(), limits, Clients(passwords=passwords))
+    tls = certificates().clients if has_tls else None
+    server = HttpServer(loop, turn, node, CollectorRegistry(), limits, Clients(passwords=passwords), tls)
     await server.listen("127.0.0.1", 0)
     port = Port(server, node)
     try:

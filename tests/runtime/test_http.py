@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import socket
 import struct
 from base64 import b64encode
 from collections.abc import Callable
 from dataclasses import replace
+from itertools import pairwise
 
 import pytest
 from tests.runtime.helpers import until
@@ -16,6 +18,8 @@ from tests.runtime.http_server import GET, PUT, Port, answer, run
 from ringwise.core.consistency import Level
 from ringwise.core.sink import NULL_SINK
 from ringwise.runtime.http import LIMITS
+from ringwise.runtime.sockets import READ_BYTES_MIN, TURN_READ_BYTES_MAX
+from ringwise.server.connection.patience import WAITING_MS
 
 
 def test_keep_alive_pipelining_and_chunks() -> None:
@@ -90,6 +94,7 @@ def test_every_path_needs_the_password_but_probes_get_the_status_without_it(head
         (b"GET / HTTP/1.1\r\nX: " + b"x" * 9000 + b"\r\n\r\n", 431),
         (b"GET / HTTP/1.1\r\n" + b"X: y\r\n" * 100 + b"\r\n", 431),
         (b"GET / HTTP/1.1\r\n" + b"".join(b"X%d: %s\r\n" % (n, b"y" * 4000) for n in range(30)), 431),
+        (b"GET / HTTP/1.1\r\n" + b"".join(b"X%d: %s\r\n" % (n, b"y" * 8000) for n in range(60)), 431),
     ],
 )
 def test_a_malformed_request_gets_an_error_in_json_and_ends_its_connection(sent: bytes, status: int) -> None:
@@ -164,6 +169,70 @@ def test_a_slow_body_gives_way_to_others() -> None:
         assert (await answer(slow))[0] == 408
 
     run(test, replace(LIMITS, memory_bytes_max=100_000, body_yields_s=0.0, linger_s=0.1))
+
+
+@pytest.mark.parametrize("senders", [1, 40])
+def test_one_round_of_the_loop_reads_little_of_large_bodies(senders: int) -> None:
+    body = b"x" * 900_000
+
+    async def test(port: Port) -> None:
+        connections = [await port.open() for _ in range(senders)]
+        await until(lambda: len(port.server.connections) == senders)
+        for _, writer in connections:
+            writer.write(PUT + b"Content-Length: %d\r\n\r\n" % (len(body) + 1) + body)
+        read_bytes = [0]
+        while read_bytes[-1] < senders * len(body):
+            await asyncio.sleep(0)
+            read_bytes.append(port.server._memory_bytes)
+        most = max(after - before for before, after in pairwise(read_bytes))
+        assert READ_BYTES_MIN < most <= max(TURN_READ_BYTES_MAX, senders * READ_BYTES_MIN)
+        for reader, writer in connections:
+            writer.write(b"!")
+            assert (await answer(reader))[0] == 200
+
+    run(test)
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_pipelined_bodies_of_any_size_arrive_whole(has_tls: bool) -> None:
+    chance = random.Random(1)
+    edges = [size + off for size in (READ_BYTES_MIN // 2, READ_BYTES_MIN, TURN_READ_BYTES_MAX) for off in (-1, 0, 1)]
+    bodies = [chance.randbytes(size) for size in [*edges, *(int(2 ** chance.uniform(0, 20)) for _ in range(60))]]
+    put = PUT.replace(b"text/plain", b"application/octet-stream").replace(b"/k ", b"/%d ")
+
+    def framed(body: bytes) -> bytes:
+        if chance.random() < 0.5:
+            return b"Content-Length: %d\r\n\r\n%s" % (len(body), body)
+        size = chance.randint(1 + len(body) // 1000, len(body))
+        chunks = [*(body[at : at + size] for at in range(0, len(body), size)), b""]
+        return b"Transfer-Encoding: chunked\r\n\r\n" + b"".join(b"%x\r\n%s\r\n" % (len(each), each) for each in chunks)
+
+    async def test(port: Port) -> None:
+        reader, writer = await port.open()
+        writer.writelines(put % number + framed(body) for number, body in enumerate(bodies))
+        for number, body in enumerate(bodies):
+            assert (await answer(reader))[0] == 200
+            assert body in port.node.records[b"%d" % number]
+
+    run(test, has_tls=has_tls)
+
+
+@pytest.mark.parametrize("closes", [False, True])
+def test_a_write_is_dropped_if_its_client_has_given_up_while_the_node_read_the_body(closes: bool) -> None:
+    async def test(port: Port) -> None:
+        with socket.create_connection(port.address) as client:
+            client.sendall(PUT + b"Content-Length: 3\r\n\r\na")
+            await until(lambda: port.server._memory_bytes == 1)
+            port.node.pass_time(WAITING_MS)
+            client.sendall(b"b")
+            await until(lambda: port.server._memory_bytes == 2)
+            client.sendall(b"c")
+            if closes:
+                client.close()
+            await until(lambda: not port.server._memory_bytes)
+        assert (b"k" in port.node.records) != closes
+
+    run(test)
 
 
 def test_connections_have_a_limit() -> None:

@@ -12,7 +12,7 @@ from typing import Any, ClassVar, cast
 
 import pytest
 import uvloop
-from tests.runtime.certificates import certificates, directory
+from tests.runtime.certificates import certificates, trusting
 from tests.runtime.helpers import IdleNode, until
 
 from ringwise.core.status_conditions import Conditions
@@ -180,10 +180,6 @@ def test_clients_take_turns_if_together_they_send_more_than_a_turn_reads(monkeyp
     first = list(turns.values())[:6]
     assert list(map(len, first)) == [4] * 6
     assert sorted(number for turn in first for number in turn) == sorted([*range(12)] * 2)
-
-
-def trusting() -> ssl.SSLContext:
-    return ssl.create_default_context(cafile=str(directory("ours") / "ca.pem"))
 
 
 def test_tls_works_like_a_plain_socket() -> None:

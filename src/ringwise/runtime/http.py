@@ -28,7 +28,17 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from ringwise.runtime import log
 from ringwise.runtime.histogram import Histogram
-from ringwise.runtime.sockets import ACCEPT_PAUSE_S, Accepted, Acceptor, address_text, client_end, open_listeners
+from ringwise.runtime.short_reads import ShortReads
+from ringwise.runtime.sockets import (
+    ACCEPT_PAUSE_S,
+    READ_BYTES_MIN,
+    TURN_READ_BYTES_MAX,
+    Accepted,
+    Acceptor,
+    address_text,
+    client_end,
+    open_listeners,
+)
 from ringwise.runtime.turn import Turn
 from ringwise.server.access.login import log_in
 from ringwise.server.access.rights import OF_NOBODY, Rights, default_rights
@@ -101,7 +111,7 @@ class _Connection(web.RequestHandler):
             wire.close()
 
     def data_received(self, data: bytes) -> None:
-        if self.transport is None:  # refused
+        if self.transport is None or self._close:  # refused
             return
         try:
             super().data_received(data)
@@ -144,7 +154,8 @@ class _Connection(web.RequestHandler):
         limits = self._server.limits
         if waits and self._pending_bytes > limits.head_bytes_max:
             self.transport.write(_HEAD_TOO_LARGE)
-            self.force_close()
+            self.close()  # aiohttp discards further input
+            self._loop.call_later(limits.linger_s, self.force_close)
         elif busy and self._pending_bytes > limits.pipelined_bytes_max:
             self.force_close()
 
@@ -186,7 +197,7 @@ class _Server(web.Server):
         super().__init__(server.handle, handler_cancellation=True)
         self._http = server
 
-    def __call__(self, opened_ms: float = -inf) -> web.RequestHandler:
+    def __call__(self, opened_ms: float = -inf) -> _Connection:
         limits = self._http.limits
         return _Connection(
             self._http,
@@ -200,6 +211,8 @@ class _Server(web.Server):
             max_line_size=limits.line_bytes_max,
             max_field_size=limits.header_bytes_max,
             max_headers=limits.headers_max,
+            # aiohttp pauses a connection at twice this size. So one read of a body ends its round of the loop.
+            read_bufsize=READ_BYTES_MIN // 4,
             auto_decompress=False,  # values are stored as they were sent
         )
 
@@ -239,7 +252,8 @@ class HttpServer:
         self.answers: Counter[int] = Counter()  # by status
         self.durations = Histogram()  # from the head of a request to the last byte of its answer
         self._memory_bytes = 0
-        self._arriving_bodies: dict[_Memory, None] = {}  # the oldest first
+        self._arriving_bodies: dict[_Connection, _Memory] = {}  # the oldest first
+        self._read_buffer = memoryview(bytearray(TURN_READ_BYTES_MAX))
         self._failed_handshakes = log.LimitedWarning("tls_failed")
         self._stopping = False
         self._server = _Server(self)
@@ -269,13 +283,21 @@ class HttpServer:
             task.add_done_callback(self._handshakes.discard)
 
     async def _connect(self, accepted: Accepted) -> None:
-        protocol = partial(self._server, accepted.opened_ms)
+        def protocol() -> ShortReads:
+            connection = self._server(accepted.opened_ms)
+            return ShortReads(connection, partial(self._read_buffer_of, connection))
+
         sock = accepted.socket
         timeout_s = self.limits.handshake_timeout_s if self._tls is not None else None
         try:
             await self.loop.connect_accepted_socket(protocol, sock, ssl=self._tls, ssl_handshake_timeout=timeout_s)
         except OSError as error:
             self._failed_handshakes.log(reason=error)
+
+    def _read_buffer_of(self, connection: _Connection) -> memoryview:
+        """Returns the memory for a connection's next read. The arriving bodies share what one turn may read (B3)."""
+        share = TURN_READ_BYTES_MAX // len(self._arriving_bodies) if connection in self._arriving_bodies else 0
+        return self._read_buffer[: max(READ_BYTES_MIN, share)]
 
     def _pause_accepting(self, listener: socket.socket) -> None:
         self.loop.remove_reader(listener)
@@ -306,7 +328,8 @@ class HttpServer:
 
         A refusal is sent as an error response. If the client does not read the answer in time, its connection is aborted.
         """
-        memory = _Memory(self)
+        connection = cast(_Connection, request.protocol)
+        memory = _Memory(self, connection)
         began_s = time.monotonic()
         try:
             close = False
@@ -320,7 +343,7 @@ class HttpServer:
                     while len(body) >= LARGE_BODY_BYTES and self._congested():
                         await asyncio.sleep(CONGESTED_PAUSE_S)
                 if match.route.path.startswith(ABOUT_KEYS):
-                    answer = await self._answer_about_keys(cast(_Connection, request.protocol), match, rights)
+                    answer = await self._answer_about_keys(connection, match, rights)
                 else:
                     answer = await self.app.answer(match, rights)
                 if rights is OF_NOBODY:
@@ -400,8 +423,11 @@ class HttpServer:
         """Reads and returns the whole body of a request, and charges it to `memory`.
 
         Raises Refusal if the body has more than `limit` bytes, arrives too slowly, is malformed, or does not fit into the
-        memory for requests.
+        memory for requests. The client waits while the node reads, so it may give up meanwhile (R22).
         """
+        connection = memory.connection
+        self._turn.enter()
+        began_ms = self._node.now.now_ms
         expects = request.headers.get("Expect", "").strip().lower()
         if expects == "100-continue":
             await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
@@ -412,20 +438,23 @@ class HttpServer:
         size = 0
         try:
             async with asyncio.timeout(self.limits.body_timeout_s) as memory.deadline:
-                self._arriving_bodies[memory] = None
+                self._arriving_bodies[connection] = memory
                 while chunk := await request.content.readany():
                     size += len(chunk)
                     if size > limit:
                         raise body_too_large(limit)
                     memory.reserve(len(chunk))
                     chunks.append(chunk)
+                    self._turn.enter()
+                    connection.patience.watch(began_ms)
         except TimeoutError as error:
             message = "the body did not end in time; send it faster, or in smaller pieces"
             raise Refusal(408, "body_timeout", message, limit_s=self.limits.body_timeout_s) from error
         except web.RequestPayloadError as error:
             raise Refusal(400, "malformed_body", "the body's chunks or length are wrong") from error
         finally:
-            self._arriving_bodies.pop(memory, None)
+            self._arriving_bodies.pop(connection, None)
+            connection.patience.end_wait()
         return b"".join(chunks)
 
 
@@ -480,10 +509,11 @@ class _Permit:
 class _Memory:
     """Accounts for one HTTP request's share of the memory that all requests may use."""
 
-    __slots__ = ("_bytes", "_server", "_since_s", "deadline")
+    __slots__ = ("_bytes", "_server", "_since_s", "connection", "deadline")
 
-    def __init__(self, server: HttpServer) -> None:
+    def __init__(self, server: HttpServer, connection: _Connection) -> None:
         self._server = server
+        self.connection = connection
         self._bytes = 0
         self._since_s = server.loop.time()
         self.deadline: asyncio.Timeout | None = None  # of the body
@@ -497,7 +527,7 @@ class _Memory:
         """
         server = self._server
         while not self._has_room(size):
-            slowest = next(iter(server._arriving_bodies), self)
+            slowest = next(iter(server._arriving_bodies.values()), self)
             if slowest is not self and slowest._cut_off():
                 continue
             if not may_refuse:
@@ -526,7 +556,7 @@ class _Memory:
         now_s = server.loop.time()
         if self.deadline is None or now_s - self._since_s < server.limits.body_yields_s:
             return False
-        del server._arriving_bodies[self]
+        del server._arriving_bodies[self.connection]
         self.release()
         self.deadline.reschedule(now_s)
         return True

@@ -363,6 +363,23 @@ def test_a_read_stays_behind_the_held_write_of_its_pipeline(through, is_frozen):
     assert scene.last_value(3_000) == "2" and client.replies == ["OK", "OK", "2"]
 
 
+@pytest.mark.found_a_bug  # seed 10800005 of --mixed
+def test_a_read_behind_a_held_write_loads_its_record_again_if_that_has_left_memory():
+    scene = Scene()
+    scene.unload(b"k", [scene.owner])
+    client = scene.send(scene.owner, "SET k 1")
+    scene.wait(10)
+    reader = scene.send(scene.owners[1], "RW.AT all GET k")
+    scene.wait(10)
+    scene.pause(scene.owner, 1_200, is_frozen=True)
+    scene.load()
+    scene.wait(10)
+    scene.unload(b"k", [scene.owner])
+    scene.wait(2_000)
+    scene.load()
+    assert scene.last_value() == "1" and client.replies == ["OK"] and reader.replies
+
+
 def test_the_writes_of_one_key_that_a_paused_owner_has_refused_are_sent_again_in_their_order():
     scene = Scene()
     scene.unload()

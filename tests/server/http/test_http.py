@@ -330,7 +330,9 @@ def test_failures_have_statuses(http: Http, failure: Failure, status: int, error
         (b'{"value": 1,}', "malformed_json"),
         (b'{"value": "\xff"}', "malformed_json"),
         (b'{"value": "\\ud800"}', "malformed_json"),
-        (b'{"value": ' + b"[" * 100_000 + b"]" * 100_000 + b"}", "malformed_json"),
+        pytest.param(
+            b'{"value": ' + b"[" * 1_000_000 + b"]" * 1_000_000 + b"}", "malformed_json", id="deeper than the stack"
+        ),
         (b"", "malformed_json"),
         (b"[]", "bad_body"),
         (b"{}", "bad_body"),

@@ -14,7 +14,6 @@ from __future__ import annotations
 import json
 import re
 from base64 import b64decode, b64encode
-from typing import TypeVar
 
 import msgspec
 from msgspec import UNSET, Raw, UnsetType
@@ -52,9 +51,6 @@ FORM = "application/x-www-form-urlencoded"  # the default of `curl -d`
 _TEXT = re.compile(r"text/[^;]+(; *charset=\"?utf-8\"?)?", re.IGNORECASE)
 
 
-T = TypeVar("T")
-
-
 def put_batch(body: bytes) -> list[Item]:
     return _decoded(body, PutBatch).items
 
@@ -63,7 +59,7 @@ def get_batch(body: bytes) -> list[str | KeyBase64]:
     return _decoded(body, GetBatch).keys
 
 
-def _decoded(body: bytes, kind: type[T]) -> T:
+def _decoded[T](body: bytes, kind: type[T]) -> T:
     try:
         # Editors add a byte-order mark, and PowerShell writes UTF-16. Also, msgspec does not check the parts that it skips.
         return msgspec.json.decode(body.decode(json.detect_encoding(body)), type=kind)
@@ -196,7 +192,7 @@ def _value_json(value: bytes, content_type: str) -> Value:
             return {"value": msgspec.json.decode(value, type=Raw)}
         if not content_type or _TEXT.fullmatch(content_type):
             return {"value": text}
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         pass  # the content type is wrong
     return {"value_base64": b64encode(value).decode("ascii")}
 
