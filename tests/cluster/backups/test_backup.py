@@ -215,7 +215,7 @@ def test_the_hold_lasts_until_the_snapshot_has_ended(tmp_path: Path) -> None:
         (tmp_path / name).mkdir()
 
     async def scene() -> None:
-        worker = ThreadWorker(asyncio.get_running_loop(), Mock(), Mock())
+        worker = ThreadWorker(asyncio.get_running_loop(), Mock(), Mock(), threads=1)
         jobs = NodeJobs(node, store, Mock(), tmp_path / "data", worker, Mock(), Mock())
         jobs.hold(NAME, Mock())
         unpaused = jobs.back_up(NAME, str(tmp_path / "elsewhere"))
@@ -243,7 +243,7 @@ def test_paused_steps_wait_for_no_flush_and_go_on_if_the_command_has_died(tmp_pa
     node, store, flushed = Mock(), Mock(is_flushing=True), Mock()
 
     async def scene():
-        worker = ThreadWorker(asyncio.get_running_loop(), Mock(), Mock())
+        worker = ThreadWorker(asyncio.get_running_loop(), Mock(), Mock(), threads=1)
         jobs = NodeJobs(node, store, Mock(), tmp_path, worker, Mock(), Mock(is_in_a_hurry=False))
         jobs.hold(NAME, Mock())
         jobs.await_flush(flushed)
