@@ -77,4 +77,4 @@ def test_a_relayed_write_of_the_last_release_has_no_span() -> None:
     stored = msgspec.msgpack.encode([28, 1, 2, 3, b"chunk", b"", 4, [b"other!"]])
     write = RelayWrite(1, 2, 3, b"chunk", b"", 4, [b"other!"])
     assert decode(stored) == write
-    assert encode(write) == frame(msgspec.msgpack.encode([*msgspec.msgpack.decode(stored), 0]))
+    assert encode(write) == frame(msgspec.msgpack.encode([*msgspec.msgpack.decode(stored), False, 0]))

@@ -174,3 +174,12 @@ def test_sets_of_one_level_that_replace_each_other_are_all_acknowledged(monkeypa
     told = scene.play("c> RW.AT local_quorum SET k early", f"a> {write} later", f"b> {write} last", "deliver")
     assert sorted(told) == ["a< OK", "b< OK", "c< OK"]
     assert scene.play("b> RW.AT all GET k") == ["b< last"]
+
+
+@pytest.mark.found_a_bug  # seed 11805023 of --races
+@pytest.mark.parametrize("fault", [*FAULTS, None])
+@pytest.mark.parametrize("form", ["record", "patch", "list", "lock", "condition"])
+@pytest.mark.parametrize("datacenters", ["xxxyy", "xyxzz", "xxxyz"], ids=["relay", "relay and not", "no relay"])
+def test_a_set_for_all_owners_wins_from_another_datacenter_too(datacenters, form, fault, monkeypatch):
+    monkeypatch.setitem(LAYOUTS, "wide", ([*datacenters], "quorum", "ab", "d"))
+    assert {*values_after_a_set(form, "wide", fault, monkeypatch)} - {"a< newx"} == {"a< new"}

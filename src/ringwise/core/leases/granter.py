@@ -107,7 +107,8 @@ class Granter(NodeProtocol):
     """
 
     votes: Votes
-    on_hidden_set: Callable[[int, bytes, bytes, bytes], None]  # gets slot, row key, the SET, and what has hidden it
+    # It gets the slot, the row key, the SET, the write that has hidden it, and that write's span.
+    on_hidden_set: Callable[[int, bytes, bytes, bytes, int], None]
 
     def __init__(self, shared: SharedState, started_ms: int, eviction: Eviction) -> None:
         super().__init__(shared)

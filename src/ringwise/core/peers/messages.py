@@ -173,6 +173,7 @@ class RelayWrite(Write, frozen=True, tag=28):
 
     count: int = 0  # of the records
     others: list[NodeId] = []
+    are_sets: bool = False  # The owners take the records as they take `Sets`.
 
 
 class RelayReply(Answer, frozen=True, tag=29):

@@ -150,7 +150,7 @@ class Replica(NodeProtocol):
         is_offer = UNKNOWN in chunk.bases
         if is_offer and any(map(is_linearizable, chunk.records)):
             self._shared.synced_log.note()
-        if self._leased and type(message) is messages.Sets and link.peer not in self._topology.distant:
+        if self._leased and type(message) is messages.Sets and self._waits_for_this_node(link, message):
             self._granter.note_sets(row_keys, chunk.records)
         is_cache_hint = is_offer and self._eviction.has_buckets and is_memory_row(row_keys[0])
         if message.epoch >= self._topology.changed_max and not (is_cache_hint or is_guarded):
@@ -165,6 +165,12 @@ class Replica(NodeProtocol):
         else:
             others = list(range(len(slots)))
         self._write_each(link, message, chunk, others)
+
+    def _waits_for_this_node(self, link: Link, message: Write) -> bool:
+        """Returns whether this node's acknowledgement counts for the writes. Those of a local level may have ended in their own
+        data centre long ago (R10).
+        """
+        return message.span == messages.WIDE or link.peer not in self._topology.distant
 
     def _keep_hints(self, message: Write, chunk: Chunk) -> int:
         """Keeps a hint for each key of a write that this node takes as a fallback node (R2).
@@ -284,7 +290,7 @@ class Replica(NodeProtocol):
         elif patches.is_patch(record):
             is_written = self._write_patch(slot, row_key, local, record, position, reply)
             if row_key in self._granter.with_sets and local[:8] != chunk.bases[position][:8]:
-                self._meet_set(link, chunk, position, local, reply if is_written else None)
+                self._meet_set(link, message, chunk, position, local, reply if is_written else None)
             if is_written:
                 return True
             if fetches and (local or self._topology.stores(self._peers.me, slot)):
@@ -314,11 +320,13 @@ class Replica(NodeProtocol):
             if not (is_repair and self._eviction.may_be_overwritten(slot, row_key, record)):
                 self._merge(link, slot, row_key, local, record, position, reply)
             if row_key in self._granter.with_sets and type(message) is not messages.Sets:
-                self._meet_set(link, chunk, position, local, reply)
+                self._meet_set(link, message, chunk, position, local, reply)
             return True
         return False
 
-    def _meet_set(self, link: Link, chunk: Chunk, position: int, before: bytes, reply: WriteReply | None) -> None:
+    def _meet_set(
+        self, link: Link, message: Write, chunk: Chunk, position: int, before: bytes, reply: WriteReply | None
+    ) -> None:
         """Checks whether the write at `position` wins over a concurrent SET, which arrived while a node had the key's lease
         (R11).
 
@@ -336,7 +344,7 @@ class Replica(NodeProtocol):
             reply.hidden.append((position, overlapping))
         is_update = chunk.bases[position] != UNKNOWN and granter.has_held_since_set(link.peer, row_key)
         if is_update and not versions.is_hidden(overlapping, before):
-            granter.on_hidden_set(slot, row_key, overlapping, chunk.records[position])
+            granter.on_hidden_set(slot, row_key, overlapping, chunk.records[position], message.span)
 
     def _write_patch(
         self, slot: int, row_key: bytes, local: bytes, patch: bytes, position: int, reply: WriteReply
@@ -403,7 +411,7 @@ class Replica(NodeProtocol):
             elif state is not None and collection_sync.has_all(state, stub):
                 reply.positions.append(position)
                 if row_key in self._granter.with_sets:
-                    self._meet_set(link, chunk, position, local, reply)
+                    self._meet_set(link, message, chunk, position, local, reply)
             else:
                 reply.refused.append((position, messages.LACKING))
 

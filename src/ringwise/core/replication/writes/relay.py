@@ -15,7 +15,7 @@ from typing import Protocol
 
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.link import Link, Request
-from ringwise.core.peers.messages import Answer, NodeId, RelayReply, RelayWrite, Write, WriteReply, encode
+from ringwise.core.peers.messages import WIDE, Answer, NodeId, RelayReply, RelayWrite, Sets, Write, WriteReply, encode
 from ringwise.core.peers.requests import Peers
 from ringwise.core.replication.replica import Replica
 from ringwise.core.replication.writes.batch import WriteRequest
@@ -84,8 +84,10 @@ class RelaySender(NodeProtocol):
             self, relay, {each.peer: each for each in requests}, self._peers.next_id(), self._now.now_ms
         )
         others = [each.peer for each in requests if each is not relay]
+        batch = relay.batch
+        are_sets = batch.blind and batch.span == WIDE
         message = RelayWrite(
-            crossing.id, relay.batch.epoch, self._clock.last, chunk, b"", count, others, span=relay.batch.span
+            crossing.id, batch.epoch, self._clock.last, chunk, b"", count, others, are_sets, span=batch.span
         )
         if not self._peers.ask(relay.peer, crossing, encode(message)):
             return False
@@ -172,10 +174,11 @@ class Relay(NodeProtocol):
 
         The copies keep the topology epoch and the timestamp that the coordinator has put into the message.
         """
-        self._replica.write(link, message)
+        kind = Sets if message.are_sets else Write
+        self._replica.write(link, kind(message.id, message.epoch, message.stamp, message.chunk, span=message.span))
         peers = self._peers
         request = _PassedOn(peers, link, message, {}, peers.next_id(), self._now.now_ms)
-        frame = encode(Write(request.id, message.epoch, message.stamp, message.chunk, span=message.span))
+        frame = encode(kind(request.id, message.epoch, message.stamp, message.chunk, span=message.span))
         for owner in message.others:
             if not (self._may_pass_on(link, message, owner) and peers.ask(owner, request, frame)):
                 request.lost(owner)
