@@ -21,20 +21,25 @@ def test_running_nodes_follow_their_certificate_files(tmp_path, monkeypatch):
         until(lambda: " ready " in process.log.read_text(), "the node to start")
         return process.log.read_text
 
+    def since_removal():
+        return log().partition("authority_removed")[2]
+
     with ExitStack() as stack:
         base = free_base(1)
         log = serve("ours", base)
-        serve("theirs", free_base(1), "--join", f"127.0.0.1:{base + 2000}")
+        # Only the link of the join is sure to last. Any other is dialled again if a disk mark overtakes its Hello (T9).
+        joined = serve("theirs", free_base(1), "--join", f"127.0.0.1:{base + 2000}")
         until(lambda: "link_up" in log(), "a link")
 
         renew_with_rsa(tmp_path / "ours", monkeypatch)
         until(lambda: "certificate_renewed" in log(), "the reload")
         for port in (base, base + 1000, base + 3000):
             assert ssl.get_server_certificate(("127.0.0.1", port)) == (tmp_path / "ours/node.pem").read_text()
-        assert "link_down" not in log()
+        assert "link_down" not in joined() and "authority_removed" not in log()
 
         trust(tmp_path / "ours/trusted.pem", "ours")
-        until(lambda: "link_down" in log() and "peer_refused" in log(), "the peer to be refused")
-        assert log().count("link_up") == 1
+        until(lambda: "link_down" in joined() and "peer_refused" in joined(), "the link to be refused")
+        until(lambda: "peer_refused" in since_removal(), "the refusal to be reported")
+        assert "link_up" not in since_removal() and joined().count("link_up") == 1
         trust(tmp_path / "ours/trusted.pem", "ours", "theirs")
-        until(lambda: log().count("link_up") == 2, "a new link")
+        until(lambda: "link_up" in since_removal() and joined().count("link_up") > 1, "new links")
