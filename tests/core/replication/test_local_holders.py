@@ -84,15 +84,17 @@ def test_an_owner_runs_what_its_neighbour_refuses(scene, fault):
 def test_a_pipeline_keeps_its_order_when_the_first_owner_nearby_dies(scene, level, first_owner, name, sent_before):
     turn_events_on(scene)
     client, lines = Connection(scene.node(name)), ["SET k 1", "SET k 5", "INCR k"]
+    client._later = scene.due.setdefault(scene.ids[name], [])
+    client.session.receive(encoded(f"RW.CONSISTENCY {level}"))
     scene.do_hold(f"{name}>*")
     for number, line in enumerate(lines, 1):
-        client.session.receive(encoded(f"RW.AT {level} {line}"))
+        client.session.receive(encoded(line))
         scene.run()
         if number == sent_before:
             scene.command("crash", first_owner)
     scene.command("deliver")
     scene.command("tick", 5 * TIMEOUT_MS)
-    assert client.output == b"+OK\r\n+OK\r\n:6\r\n"
+    assert client.output == b"+OK\r\n" * 3 + b":6\r\n"
     assert scene.command("e>", "RW.AT strong GET k") == ["e< 6"]
 
 

@@ -9,7 +9,12 @@ from ringwise.server.connection.window import WINDOW_MIN
 
 # The keys are those that reach the node before it has answered anything.
 PIPELINES = {
-    "SET a 1; GET a; SET b 1 EX 9": "a a b",
+    "SET a 1; SET a 2; GET c; SET b 1 EX 9": "a a c b",
+    "SET a 1; GET a; SET b 1": "a",
+    "MSET a 1 b 1; STRLEN b; SET c 1": "a b",
+    "SET a 1; EXPIRE a 9; SET b 1; INCR b; INCR b; SET c 1": "a b c",
+    "SET a 1; EVAL return%20redis.call('TYPE',ARGV[1]) 1 s a; SET b 1": "a",
+    "INCR s; EVAL return%20redis.call('TYPE',ARGV[1]) 1 s b; SET b 1": "s",
     "GET a; SET a 1; SET b 1": "a",
     "STRLEN a; SET a 1": "a",
     "GET a; INCR a": "a",

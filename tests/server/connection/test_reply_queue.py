@@ -67,8 +67,9 @@ def test_the_slow_log_has_no_command_that_is_meant_to_wait_and_no_unknown_word(l
 @pytest.mark.parametrize("closes", [False, True])
 def test_the_message_of_a_script_waits_for_the_earlier_commands_of_its_connection(closes):
     site = Site(delay=True)
-    wire, subscriber = site.open(), site.open("SUBSCRIBE news")
-    wire("SET a 1; " + script("return redis.call('publish', 'news', 'x')", "k"))
+    line = script("return redis.call('publish', 'news', 'x')", "k")
+    wire, subscriber = site.open(f"SCRIPT LOAD {line.split()[1]}"), site.open("SUBSCRIBE news")
+    wire(f"SET a 1; {line}")
     site.node.release(1)
     assert wire.settle() + subscriber.settle() == b""
     if closes:

@@ -54,11 +54,11 @@ def test_what_cannot_be_a_key_is_absent_where_several_are_read() -> None:
 def test_replies_leave_in_the_order_of_requests() -> None:
     node = FakeNode(delay=True)
     client = Connection(node)
-    client.send(request("SET", "a", "1") + request("GET", "a") + request("ECHO", "e"))
+    client.send(request("SET", "a", "1") + request("GET", "b") + request("ECHO", "e"))
     node.release(1)  # the GET first
     assert client.settle() == b""
     node.release()
-    assert client.settle() == b"+OK\r\n$1\r\n1\r\n$1\r\ne\r\n"
+    assert client.settle() == b"+OK\r\n$-1\r\n$1\r\ne\r\n"
 
 
 def test_the_ready_prefix_does_not_wait_for_the_rest() -> None:
@@ -120,9 +120,11 @@ def test_b2_a_command_waits_for_an_unfinished_update_of_its_key() -> None:
     assert client.session.busy() and not client.reading
     node.release()
     assert client.settle() == b":1\r\n"
+    node.release()
+    assert client.settle() == b"+OK\r\n"
     assert client.reading
     node.release()
-    assert client.settle() == b"+OK\r\n$3\r\nnew\r\n"
+    assert client.settle() == b"$3\r\nnew\r\n"
 
 
 def test_b2_other_keys_go_on_and_a_command_on_many_keys_waits_for_each() -> None:

@@ -1,4 +1,4 @@
-"""The writes of a pipeline that wait for their wave (waves.py), or behind such a write on their key (B1).
+"""The writes of a pipeline that wait for their wave (waves.py), or behind a SET or such a write on their key (B1).
 
 They have their reply slots, so later commands on other keys pass them. Those that are due together share a step (B5).
 
@@ -14,6 +14,7 @@ from itertools import islice, takewhile
 from msgspec import Struct
 
 from ringwise.server.connection.clients import Client
+from ringwise.server.connection.order import Order
 from ringwise.server.connection.permit import DROPPED
 from ringwise.server.connection.reply_batch import ReplyBatch
 from ringwise.server.connection.waves import DELETES
@@ -41,8 +42,8 @@ class QueuedWrite(Struct, eq=False):
 def keys_to_queue(client: Client, table: CommandTable, line: Request) -> list[bytes]:
     """Returns the distinct keys of a write that can wait in the queues of its keys, while later commands pass it.
 
-    Returns an empty list for a command that cannot be queued, such as a read, a transaction, a blocking pop, or a write in a
-    grouped bucket. Only a deletion may have several keys.
+    Returns an empty list for a command that cannot be queued, such as a read, a transaction, a blocking pop, a script that
+    may use any key, or a write in a grouped bucket. Only a deletion may have several keys.
     """
     (command, line) = table.innermost(line)
     bucket = client.node.bucket
@@ -50,7 +51,9 @@ def keys_to_queue(client: Client, table: CommandTable, line: Request) -> list[by
         return []
     if command.barrier or "blocking" in command.flags:
         return []
-    if not (isinstance(command.handler, Function) and command.accepts(len(line))) or command.handler.finds_keys(line):
+    if not (isinstance(command.handler, Function) and command.accepts(len(line))):
+        return []
+    if command.handler.may_use_any_key(client.node, table, line):
         return []
     keys = command.keys_of(line)
     most = COMMANDS_MAX if command.role == DELETES and not bucket.rules.atomic else 1
@@ -65,12 +68,11 @@ class KeyQueues(dict[bytes, deque[QueuedWrite]]):
             self.setdefault(key, deque()).append(write)
 
     def go_on(self, client: Client, table: CommandTable) -> None:
-        """Starts each queued write that is due, is first in the queues of all its keys, and follows no unfinished update of
-        them.
+        """Starts each queued write that is due, is first in the queues of all its keys, and follows no unfinished SET or
+        update of them.
         """
-        updating = client.order.updating
         for queue in [*self.values()]:
-            while queue and self._may_start(queue[0], updating):
+            while queue and self._may_start(queue[0], client.order):
                 self._start(client, table, queue)
 
     def waits_in(self, batch: object, index: int, updating: set[bytes]) -> bool:
@@ -78,8 +80,10 @@ class KeyQueues(dict[bytes, deque[QueuedWrite]]):
         firsts = (queue[0] for key, queue in self.items() if key not in updating)
         return any(each.batch is batch and each.index == index for each in firsts)
 
-    def _may_start(self, write: QueuedWrite, updating: set[bytes]) -> bool:
-        return write.is_due and updating.isdisjoint(write.keys) and all(self[key][0] is write for key in write.keys)
+    def _may_start(self, write: QueuedWrite, order: Order) -> bool:
+        keys = write.keys
+        is_next = write.is_due and all(self[key][0] is write for key in keys)
+        return is_next and order.updating.isdisjoint(keys) and not (order.setting and order.is_setting(keys))
 
     def _start(self, client: Client, table: CommandTable, queue: deque[QueuedWrite]) -> None:
         """Starts the first write of a key's queue. If possible, the due writes behind it run with it in one shared step.

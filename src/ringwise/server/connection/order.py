@@ -3,6 +3,7 @@
 A command waits only if it could overtake an earlier one:
 
 * B1: it writes a key with an unanswered read, which it could pass by way of a third node.
+* V5: one of its keys has an unanswered SET, which an earlier write may hide until then. Only a plain SET need not wait.
 * B2: one of its keys has an unfinished step or plan, or an earlier command holds back all others.
 * It is a *barrier*, such as WAIT or PUBLISH, and waits until everything before it is answered.
 * It hands work over, or deletes a key, and certain earlier writes are unanswered (waves.py).
@@ -10,6 +11,7 @@ A command waits only if it could overtake an earlier one:
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Protocol
 
 from ringwise.core.cluster.ring import HASHTAG, tag_of
@@ -34,15 +36,16 @@ class Row(Protocol):
 
 
 class Order:
-    """Tracks the keys that a connection is reading and updating, and tells whether a later command has to wait for them.
+    """Tracks the keys that a connection is reading, setting and updating, and tells whether a later command has to wait for them.
 
-    The plain GET and SET of a pipeline use `reading` directly.
+    The plain GET and SET of a pipeline use `reading` and `setting` directly.
     """
 
-    __slots__ = ("reading", "updating")
+    __slots__ = ("reading", "setting", "updating")
 
     def __init__(self) -> None:
         self.reading: dict[bytes, Batch] = {}  # by key: the last batch that reads it
+        self.setting: dict[bytes, tuple[Batch, int]] = {}  # by key: the reply slot of its last SET
         self.updating: set[bytes] = set()  # keys of unfinished steps and plans
 
     def admits(self, command: Row, line: Request, batch: Batch, is_first: bool) -> bool:
@@ -66,6 +69,11 @@ class Order:
         keys = self.reading if command.is_script or command.name == "multi" else command.keys_of(line)
         return any(batch.replies for batch in map(self.reading.get, keys) if batch is not None)
 
+    def is_setting(self, keys: Iterable[bytes]) -> bool:
+        """Returns whether any of these keys has an unanswered SET."""
+        slots = filter(None, map(self.setting.get, keys))
+        return any(batch.replies and batch.replies[index] is None for batch, index in slots)
+
     def follows_update(self, command: Row | None, line: Request) -> bool:
         """Returns whether a command has to wait for an unfinished update of this connection. `command` is None for an unknown
         command.
@@ -86,6 +94,8 @@ class Order:
         return False
 
     def forget_sent(self) -> None:
-        """Forgets the reads whose replies have been sent."""
+        """Forgets the reads and SETs whose replies have been sent."""
         for key in [key for key, batch in self.reading.items() if not batch.replies]:
             del self.reading[key]
+        for key in [key for key, (batch, _) in self.setting.items() if not batch.replies]:
+            del self.setting[key]

@@ -3,8 +3,8 @@
     a command ─┬─ a plain GET or SET ─────────────────────────────────▶ it goes straight to the node
                ├─ it overtakes nothing ───────────────────────────────▶ the command table runs it
                ├─ it and the next ones update one key ────────────────▶ they share a step (execute/shared_step.py)
-               ├─ a write that waits for its wave (waves.py) ─────────▶ the queue of its key (key_queues.py); others pass it
-               └─ it follows an unanswered read or update (order.py) ─▶ the backlog, with all that comes after it
+               ├─ a write that waits for a SET, or for its wave ──────▶ the queue of its key (key_queues.py); others pass it
+               └─ it follows another unanswered command (order.py) ───▶ the backlog, with all that comes after it
 
 The hot path is `GET`, and `SET` with at most an expiry. It creates no object for an operation: the batch is the sink, and the
 index is its slot.
@@ -30,6 +30,7 @@ from ringwise.server.connection.reply_queue import Muted
 from ringwise.server.connection.waves import HANDS_OVER, Waves
 from ringwise.server.errors import printable
 from ringwise.server.execute.call import Command, CommandTable
+from ringwise.server.execute.function import follows_set
 from ringwise.server.execute.group_read import read_as_step, reads_here
 from ringwise.server.execute.shared_step import SharedStep, shared_step
 from ringwise.server.transactions.multi import queue_up
@@ -87,6 +88,7 @@ class Pipeline:
         "_patience",
         "_reading",
         "_replies",
+        "_setting",
         "_table",
         "_unshared",
         "_updating",
@@ -106,6 +108,7 @@ class Pipeline:
         self._window = client.replies.window
         self._patience = client.permit.patience
         self._reading = client.order.reading
+        self._setting = client.order.setting
         self._updating = client.order.updating
         self._written = client.written.keys
         self._value_max = client.node.config.value_bytes_max
@@ -167,7 +170,7 @@ class Pipeline:
             if count == 2:
                 name, key = arguments
                 if name in _GET and (not reading or len(reading) < self._window.reads_max or self._may_read()):
-                    if key and len(key) <= paths.get_key_max:
+                    if key and len(key) <= paths.get_key_max and (key not in self._setting or self._is_set(key)):
                         reading[key] = batch
                         get = client.node.get  # Python calls a function in an attribute faster in two steps.
                         get(key, client.level, batch, index)
@@ -192,6 +195,7 @@ class Pipeline:
                     and not (reading and key in reading)
                 ):
                     self._written.append(key)
+                    self._setting[key] = batch, index
                     client.clients.plain_sets += 1
                     put = client.node.put
                     put(key, value, client.level, batch, index, expiry_ms)
@@ -238,7 +242,7 @@ class Pipeline:
             self._updating.add(ALL_KEYS)
             step.begin(batch.began_ms, partial(self._end_shared, step, batch.began_ms))
             return False
-        if follows and self._must_wait(table.role_in(line), batch, index):
+        if follows and (self._follows_set(line) or self._must_wait(table.role_in(line), batch, index)):
             if keys := keys_to_queue(client, table, line):
                 self._queue_write(QueuedWrite(line, keys, batch, index))
             self._put_back(requests, batch, index + bool(keys))
@@ -269,6 +273,16 @@ class Pipeline:
             return False
         is_first = command.barrier and self._is_answered_before(requests, batch, index)
         return self._client.order.admits(command, line, batch, is_first)
+
+    def _follows_set(self, request: Request) -> bool:
+        if not self._setting:
+            return False
+        command, line = self._table.innermost(request)
+        return command is not None and follows_set(self._client, self._table, command, line)
+
+    def _is_set(self, key: bytes) -> bool:
+        """Returns whether the connection's last SET of the key is answered."""
+        return not self._client.order.is_setting((key,))
 
     def _may_read(self) -> bool:
         return self._window.may_read(len(self._reading), len(self._admission.holders))

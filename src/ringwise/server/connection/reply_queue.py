@@ -96,6 +96,7 @@ class ReplyQueue:
         "_order",
         "_reading",
         "_session",
+        "_setting",
         "_transport",
         "batches",
         "blocked",
@@ -123,6 +124,7 @@ class ReplyQueue:
         self._transport = transport
         self._order = order
         self._reading = order.reading
+        self._setting = order.setting
         self._errors = errors
         self._count_slow_subscriber = count_slow_subscriber
         self.window = Window(node)
@@ -304,6 +306,8 @@ class ReplyQueue:
         self.slots = 0
         if self._reading:
             self._reading.clear()
+        if self._setting:
+            self._setting.clear()
         return batch
 
     def take_ready(self) -> bytes:
@@ -328,7 +332,8 @@ class ReplyQueue:
             batch.note_sent()
         if not batches:
             self._reading.clear()
-        elif len(parts) > 1 and len(self._reading) > 2 * WINDOW_MAX:
+            self._setting.clear()
+        elif len(parts) > 1 and len(self._reading) + len(self._setting) > 2 * WINDOW_MAX:
             self._order.forget_sent()
         return b"".join(parts)
 

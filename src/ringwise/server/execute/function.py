@@ -10,9 +10,10 @@ from typing import Any, ClassVar, TypeAlias
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
 from ringwise.server.connection.clients import Client
-from ringwise.server.execute.call import Call, CommandTable
+from ringwise.server.execute.call import Call, Command, CommandTable
 from ringwise.server.execute.parser import Parser
 from ringwise.server.execute.view import View
+from ringwise.server.node_interface import Node
 from ringwise.wire.replies import Value
 from ringwise.wire.resp import Request
 
@@ -115,6 +116,10 @@ class Function:
         """Returns whether the command may read any key of its bucket, besides those that the line names."""
         return False
 
+    def may_use_any_key(self, node: Node, table: CommandTable, line: Request) -> bool:
+        """Returns whether the order of a pipeline has to take the command for one on all keys (B1)."""
+        return self.finds_keys(line)
+
     def is_apart(self, view: View, values: Sequence[Any]) -> bool:
         """Returns whether the command, with these parsed arguments, cannot be part of a step, as when it uses another bucket."""
         return False
@@ -136,3 +141,16 @@ def function_of(table: CommandTable, line: Request) -> Function | None:
     if command is not None and command.subcommands:
         command = table.innermost(line)[0]
     return command.handler if command is not None and isinstance(command.handler, Function) else None
+
+
+def follows_set(client: Client, table: CommandTable, command: Command, line: Request) -> bool:
+    """Returns whether the connection has an unanswered SET of a key that the command may use (V5)."""
+    order = client.order
+    function = command.handler
+    if (
+        isinstance(function, Function)
+        and command.accepts(len(line))
+        and function.may_use_any_key(client.node, table, line)
+    ):
+        return order.is_setting(order.setting)
+    return order.is_setting(command.keys_of(line))

@@ -19,7 +19,7 @@ from ringwise.server.connection.order import Order
 from ringwise.server.connection.reply_batch import lone_slot
 from ringwise.server.errors import is_refusal
 from ringwise.server.execute.call import Call, Command, CommandTable
-from ringwise.server.execute.function import Function
+from ringwise.server.execute.function import Function, follows_set
 from ringwise.server.execute.group_step import NO_MUTEX, PACKED, GroupStep, Result, Task, result_of
 from ringwise.server.execute.groups import may_cross
 from ringwise.server.execute.lines import Lines
@@ -69,6 +69,8 @@ class SharedStep(Sink):
             return False
         self._parts += len(line)
         if self._parts > ATTEMPT_PARTS_MAX or (client.order.reading and client.order.follows_read(command, line)):
+            return False
+        if client.order.setting and follows_set(client, self._table, command, line):
             return False
         keys = command.keys_of(line)
         try:

@@ -21,7 +21,7 @@ from ringwise.core.sink import Sink
 from ringwise.server.connection.clients import Client
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
-from ringwise.server.execute.call import Call
+from ringwise.server.execute.call import Call, CommandTable
 from ringwise.server.execute.function import Function
 from ringwise.server.execute.group_step import (
     AMONG_LOCAL,
@@ -75,6 +75,13 @@ class ScriptFunction(Function):
                 call.begin_step(key, GroupStep.of(node, call.table, task), level, _Usual(call, line, level))
                 return
         PlanView.of(call).start(self._run, call)
+
+    def may_use_any_key(self, node: Node, table: CommandTable, line: Request) -> bool:
+        try:
+            known = self.if_known(node, line)
+        except Failure:  # Another member may know the script. If not, the command replies with this error.
+            return True
+        return known is None or not uses_only_named_keys(table, known[1])
 
     def as_shared(self, view: View) -> Request | None:
         line = self.if_known(view.node, view.arguments)

@@ -231,12 +231,12 @@ class TestFlush:
         connection = Client(node, protocol=2).connection
         output = connection.send(request("SET", "a", "1") + request("FLUSHDB") + request("SET", "a", "2"))
         begun = []
-        for _ in range(3):
+        for _ in range(4):
             begun.append([operation for operation, _, _ in node.log])
             output += connection.send(request("GET", "a")) if len(begun) == 2 else b""
             node.release()
             output += connection.settle()
-        assert begun == [["write"], ["write", "flush"], ["write", "flush", "write", "get"]]
+        assert begun == [["write", "flush", "write", "get"][:count] for count in (1, 2, 3, 4)]
         assert output == b"+OK\r\n+OK\r\n+OK\r\n$1\r\n2\r\n"
 
 
