@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from itertools import permutations
 
 import pytest
 from tests.core.local.cache import Cache
@@ -408,6 +409,48 @@ def test_an_update_does_not_use_a_copy_for_which_a_hint_waits(through, decides, 
     cache.connect(c, a)
     cache.update(cache.owners[through], "set_add", BYTES_MAX, b"last")
     assert set(versions.members(cache.read(a, QUORUM), cache.wall_ms)) == {b"last"}
+
+
+@pytest.mark.found_a_bug  # seed 12000144 of --mixed
+@pytest.mark.parametrize("order", list(permutations(range(3))), ids=str)
+@pytest.mark.parametrize(
+    ("operation", "first", "arguments"),
+    [("increment", 1, ()), ("append", 0, (BYTES_MAX,)), ("set_add", 1, ()), ("set_add", 500, ())],
+    ids=["counter", "string", "set", "large set"],
+)
+def test_an_update_of_an_old_copy_in_a_partition_is_evicted_like_the_write_that_it_missed(
+    operation, first, arguments, order
+):
+    """Afterwards, in each order: the old copy goes to one owner, it goes to the keeper of the hint, and that hint arrives."""
+
+    def update(node, *numbers):
+        head = (BYTES_MAX,) if operation == "set_add" else ()
+        cache.update(node, operation, *head, *(b"%d" % each for each in numbers), *arguments)
+
+    cache = Cache(4, FAST, tuple("xxyy"))
+    keeper, other = (node for node in cache.owners if node.id not in cache.nodes[0].topology.distant)
+    old, beside = (node for node in cache.owners if node not in (keeper, other))
+    update(keeper, *range(1, first + 2) if first > 1 else [1])
+    cache.read(keeper)
+    cache.split(keeper, other)
+    update(keeper, 1000)
+    cache.evict(keeper, other)
+    update(old, 2000)
+    held = {node: node.hints._timer.call for node in (keeper, old)}
+    for node in held:
+        node.hints._timer.call = lambda: SOON
+    for sender, receiver in map([(old, other), (old, keeper), (keeper, old)].__getitem__, order):
+        cache.connect(sender, receiver)
+        cache.connect(receiver, sender)
+        sender.hints._timer.call = held[sender]
+        cache.pass_time(3000)
+        sender.hints._timer.call = lambda: SOON
+        cache.cut(sender, receiver)
+    for node, call in held.items():
+        node.hints._timer.call = call
+    cache.heal()
+    cache.until(cache.is_quiescent)
+    assert not cache.read(beside)
 
 
 def test_a_read_does_not_repair_with_a_record_that_its_node_has_replaced_and_evicted_since():

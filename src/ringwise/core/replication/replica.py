@@ -57,6 +57,7 @@ class Hints(Protocol):
     def hints_of(self, row_key: bytes) -> list[NodeId]: ...
     def room_for(self, owner: NodeId, row_keys: Sequence[bytes]) -> bool: ...
     def keep(self, owner: NodeId, row_keys: Sequence[bytes], counted: bool) -> None: ...
+    def offer(self, row_key: bytes) -> None: ...
 
 
 class _Tried(Struct):
@@ -287,6 +288,10 @@ class Replica(NodeProtocol):
             reply.refused.append((position, self._refuse_ordinary(link, message, slot, row_key, local, record)))
         elif type(message) is messages.Sets and row_key in self._guarded:
             reply.refused.append((position, messages.LINEARIZABLE))
+        elif not local and self._may_lack_evicted_write(link, message, slot, row_key, record):
+            return (
+                True  # S7: it counts as evicted at once, so that the hint still makes the other owners evict the key.
+            )
         elif patches.is_patch(record):
             is_written = self._write_patch(slot, row_key, local, record, position, reply)
             if row_key in self._granter.with_sets and local[:8] != chunk.bases[position][:8]:
@@ -323,6 +328,20 @@ class Replica(NodeProtocol):
                 self._meet_set(link, message, chunk, position, local, reply)
             return True
         return False
+
+    def _may_lack_evicted_write(self, link: Link, message: Write, slot: int, row_key: bytes, record: bytes) -> bool:
+        """Returns whether `record` may come from an update of an old copy, whose owner has missed a write that this node has
+        evicted since (S7). Call it only for a key that has no record here.
+
+        A SET reads nothing, and a leaseholder has heard of the eviction with its grant.
+        """
+        if not (
+            record and self._eviction.has_evicted_missed_write(row_key) and self._topology.stores(self._peers.me, slot)
+        ):
+            return False
+        is_kept = is_linearizable(record) or _is_stub_with_flag(record) or row_key in self._guarded
+        is_informed = self._granter.leaseholder_of(row_key) == link.peer
+        return type(message) is Write and not (message.owner or is_kept or is_informed)
 
     def _meet_set(
         self, link: Link, message: Write, chunk: Chunk, position: int, before: bytes, reply: WriteReply | None
@@ -464,6 +483,8 @@ class Replica(NodeProtocol):
         if not record and is_memory_row(row_key):
             # S7: this node has missed a write, which the sender has evicted since.
             self._eviction.evict(slot, row_key, local)
+            if local:  # It may have updated its old copy, and sent that to other owners.
+                self._hints.offer(row_key)
             return
         if not local and is_memory_row(row_key) and (deltas.is_delta(record) or collection_excerpts.is_excerpt(record)):
             # S7: a part of an evicted collection would look like all of it.
