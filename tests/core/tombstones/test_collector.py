@@ -394,6 +394,27 @@ def test_a_tombstone_on_disk_is_dropped() -> None:
     assert gone(cluster)
 
 
+@pytest.mark.found_a_bug  # seed 12100079 of --mixed
+def test_each_phase_loads_a_tombstone_once_however_small_the_cache_is() -> None:
+    cluster, keys, loads = cluster_of(), [b"{k}%d" % number for number in range(20)], []
+    for key in keys:
+        set_and_delete(cluster, key)
+    rows = {*map(LIVE.row_key, keys)}
+    store = next(each.store for each in cluster.nodes if each is not first_of(cluster))
+    store.cold |= rows
+
+    def load_into_room_for_one() -> bool:
+        if store.waiting:
+            row_key, then = store.waiting.pop(0)
+            loads.append(row_key)
+            store.cold = rows - {row_key}
+            then()
+        return all(gone(cluster, key) for key in keys)
+
+    until(cluster, load_into_room_for_one)
+    assert len(loads) <= 3 * len(keys)
+
+
 def test_a_flush_ends_the_collection_of_old_records() -> None:
     cluster = cluster_of()
     set_and_delete(cluster)

@@ -352,8 +352,8 @@ class LocalTombstones(NodeProtocol):
             then()
 
     def _drop(self, records: Sequence[DeadRecord], stamp: int, then: Callable[[], None]) -> None:
-        """Drops the dead records of one portion whose copies are still the same, and calls `then`. Copies on disk are loaded
-        first.
+        """Drops the dead records of one portion whose copies are still the same, and calls `then`. A copy on disk is
+        dropped as soon as it is loaded, because the cache may be too small for them all.
 
         A linearizable key is not dropped at once. It keeps a record that says only that the key is linearizable, and a later
         round drops that record (V10). Nothing is dropped while the store has failed, or while this node has to keep its
@@ -363,7 +363,7 @@ class LocalTombstones(NodeProtocol):
         if self._shared.keeps_records or self._store.failed:
             then()
             return
-        cold: list[DeadRecord] = []
+        cold: dict[bytes, list[DeadRecord]] = {}
         members: dict[bytes, list[bytes]] = {}
         live = self._live
         gone = []
@@ -371,7 +371,7 @@ class LocalTombstones(NodeProtocol):
             if row_key[:BUCKET_BYTES] not in live:
                 continue
             if record is None:
-                cold.append((row_key, digest, member))
+                cold.setdefault(row_key, []).append((row_key, digest, member))
             elif member is not None:
                 try:
                     if versions.digest_of_member(record, member) == digest:
@@ -406,13 +406,11 @@ class LocalTombstones(NodeProtocol):
                 self._journal.store(slot, row_key, base, left)
             except PageUnreadable:
                 continue  # as if this node had missed the drop
-        if cold:
-            loaded = Lookup(
-                cold, lambda found: self._drop([cold[at] for at in found.same], stamp, then), confirmed=True
-            )
-            self._look_up(loaded, range(len(cold)))
-        else:
-            then()
+        loads = Lookup((), lambda _: then(), parts=len(cold) + 1)
+        for row_key, of_key in cold.items():
+            drop = partial(self._drop, of_key, stamp, loads.finish_part)
+            self._loader.load(slot_of_row(row_key), row_key, drop, loads.finish_part)
+        loads.finish_part()
 
     def _drop_remains(self, records: Sequence[DeadRecord]) -> list[DeadRecord]:
         """Drops the dead records that need no disk read, because the store's cache shows that their copies are the same.
