@@ -445,12 +445,28 @@ def test_an_update_of_an_old_copy_in_a_partition_is_evicted_like_the_write_that_
         sender.hints._timer.call = held[sender]
         cache.pass_time(3000)
         sender.hints._timer.call = lambda: SOON
-        cache.cut(sender, receiver)
     for node, call in held.items():
         node.hints._timer.call = call
     cache.heal()
     cache.until(cache.is_quiescent)
     assert not cache.read(beside)
+
+
+def test_the_eviction_of_an_old_copy_spares_a_later_set_at_the_other_owners():
+    cache = Cache(3)
+    a, b, c = cache.owners
+    cache.set(a, OLD)
+    cache.read(a)
+    cache.split(c)
+    cache.set(a, b"missed")
+    cache.evict(a, b)
+    cache.cut(a, b)
+    cache.view(b).put(KEY, NEW, ONE, Heard(), 0)
+    b.hints._timer.call = lambda: SOON
+    cache.step(b)
+    cache.heal()
+    cache.until(lambda: c.eviction.evicted and a.hints.is_quiescent and c.hints.is_quiescent)
+    assert cache.holders() == [b] and b.eviction.evicted == 1
 
 
 def test_a_read_does_not_repair_with_a_record_that_its_node_has_replaced_and_evicted_since():

@@ -1,7 +1,8 @@
 """Evicts records of `memory` buckets that are above their limit (S7). storage/engines/memory.py chooses them.
 
-An eviction is no deletion: it leaves no tombstone, and other owners hear of no key. So a node also evicts the slots in which
-it may have missed writes, and remembers for each slot the greatest stamp that it has evicted: an older record may be overwritten.
+An eviction is no deletion: it leaves no tombstone, and other owners hear only of outdated records. So a node also evicts the
+slots in which it may have missed writes, and remembers for each slot the greatest stamp that it has evicted: an older record may
+be overwritten.
 What was evicted before its start, or by other nodes, it knows only by the mark of the bucket (eviction_marks.py).
 """
 
@@ -14,13 +15,15 @@ from functools import partial
 from math import inf
 
 from ringwise.core import turn_end
-from ringwise.core.data.keys import POSITION_BITS, is_memory_row
+from ringwise.core.cluster.formats import Format
+from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row
 from ringwise.core.data.merging import conversion, versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
-from ringwise.core.peers.messages import NodeId
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import EvictedCopy, NodeId, encode
 from ringwise.core.timers import SOON
 
 EVICTIONS_MAX = 256  # in a turn, beside one for each key that the turn has added: three milliseconds
@@ -98,6 +101,28 @@ class Eviction(NodeProtocol):
         self._marks.note_eviction(row_key, stamp)
         self.evicted += bool(record)
         self._journal.store(slot, row_key, record[:CHECKSUM_BYTES], b"")
+
+    def evict_outdated(self, slot: int, row_key: bytes, record: bytes) -> None:
+        """Evicts a record that lacks a write, and names it to the other owners, because it may have reached them in an update.
+
+        An owner that cannot be reached compares its keys when the link is back.
+        """
+        self.evict(slot, row_key, record)
+        if record and self._topology.allows(Format.EVICTION_MARKS):
+            frame = encode(EvictedCopy(slot, row_key, record[:CHECKSUM_BYTES]))
+            for link in filter(None, map(self._peers.links.get, self._topology.serving[slot])):
+                self._peers.post(link, frame)
+
+    def evict_copy(self, _link: Link, message: EvictedCopy) -> None:
+        """Evicts this node's record of a cached key if it is the one that another owner has found outdated."""
+        row_key = message.row_key
+        if self._store.failed or row_key[:BUCKET_BYTES] not in self._live or not is_memory_row(row_key):
+            return
+        record = self._store.find(message.slot, row_key)
+        if not record or record[:CHECKSUM_BYTES] != message.checksum:
+            return
+        if not (is_linearizable(record) or row_key in self._shared.guarded):
+            self.evict(message.slot, row_key, record)
 
     def has_evicted_missed_write(self, row_key: bytes) -> bool:
         """Returns whether this node has evicted a write of the key that hinted handoff has yet to deliver to another owner.

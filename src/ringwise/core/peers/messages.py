@@ -961,6 +961,14 @@ class EvictedUpto(_Message, frozen=True, tag=271):
     marks: dict[bytes, int]  # by the prefix of the bucket's row keys
 
 
+class EvictedCopy(_Message, frozen=True, tag=304):
+    """Names a record that the sender has evicted because it lacked a write. An owner with the same record evicts it, too (S7)."""
+
+    slot: int
+    row_key: bytes
+    checksum: bytes
+
+
 class DiskReport(_Message, frozen=True, tag=170):
     """Tells how full the sender's disk is (core/keyspace/full_disks.py)."""
 

@@ -57,7 +57,6 @@ class Hints(Protocol):
     def hints_of(self, row_key: bytes) -> list[NodeId]: ...
     def room_for(self, owner: NodeId, row_keys: Sequence[bytes]) -> bool: ...
     def keep(self, owner: NodeId, row_keys: Sequence[bytes], counted: bool) -> None: ...
-    def offer(self, row_key: bytes) -> None: ...
 
 
 class _Tried(Struct):
@@ -482,9 +481,7 @@ class Replica(NodeProtocol):
         """
         if not record and is_memory_row(row_key):
             # S7: this node has missed a write, which the sender has evicted since.
-            self._eviction.evict(slot, row_key, local)
-            if local:  # It may have updated its old copy, and sent that to other owners.
-                self._hints.offer(row_key)
+            self._eviction.evict_outdated(slot, row_key, local)
             return
         if not local and is_memory_row(row_key) and (deltas.is_delta(record) or collection_excerpts.is_excerpt(record)):
             # S7: a part of an evicted collection would look like all of it.
