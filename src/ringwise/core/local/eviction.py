@@ -2,8 +2,7 @@
 
 An eviction is no deletion: it leaves no tombstone, and other owners hear only of outdated records. So a node also evicts the
 slots in which it may have missed writes, and remembers for each slot the greatest stamp that it has evicted: an older record may
-be overwritten.
-What was evicted before its start, or by other nodes, it knows only by the mark of the bucket (eviction_marks.py).
+be overwritten. What was evicted before its start, or by other nodes, it knows only by the mark of the bucket (eviction_marks.py).
 """
 
 from __future__ import annotations

@@ -962,7 +962,7 @@ class EvictedUpto(_Message, frozen=True, tag=271):
 
 
 class EvictedCopy(_Message, frozen=True, tag=304):
-    """Names a record that the sender has evicted because it lacked a write. An owner with the same record evicts it, too (S7)."""
+    """Names an outdated record that the sender has evicted. An owner with the same record evicts it, too (S7)."""
 
     slot: int
     row_key: bytes

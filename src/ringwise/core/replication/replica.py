@@ -150,7 +150,7 @@ class Replica(NodeProtocol):
         is_offer = UNKNOWN in chunk.bases
         if is_offer and any(map(is_linearizable, chunk.records)):
             self._shared.synced_log.note()
-        if self._leased and type(message) is messages.Sets and self._waits_for_this_node(link, message):
+        if self._leased and type(message) is messages.Sets and self._is_acknowledgement_counted(link, message):
             self._granter.note_sets(row_keys, chunk.records)
         is_cache_hint = is_offer and self._eviction.has_buckets and is_memory_row(row_keys[0])
         if message.epoch >= self._topology.changed_max and not (is_cache_hint or is_guarded):
@@ -166,7 +166,7 @@ class Replica(NodeProtocol):
             others = list(range(len(slots)))
         self._write_each(link, message, chunk, others)
 
-    def _waits_for_this_node(self, link: Link, message: Write) -> bool:
+    def _is_acknowledgement_counted(self, link: Link, message: Write) -> bool:
         """Returns whether this node's acknowledgement counts for the writes. Those of a local level may have ended in their own
         data centre long ago (R10).
         """
@@ -288,9 +288,8 @@ class Replica(NodeProtocol):
         elif type(message) is messages.Sets and row_key in self._guarded:
             reply.refused.append((position, messages.LINEARIZABLE))
         elif not local and self._may_lack_evicted_write(link, message, slot, row_key, record):
-            return (
-                True  # S7: it counts as evicted at once, so that the hint still makes the other owners evict the key.
-            )
+            # S7: the write is acknowledged but not stored, so that the hint still makes the other owners evict the key.
+            return True
         elif patches.is_patch(record):
             is_written = self._write_patch(slot, row_key, local, record, position, reply)
             if row_key in self._granter.with_sets and local[:8] != chunk.bases[position][:8]:

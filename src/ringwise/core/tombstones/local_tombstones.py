@@ -406,6 +406,7 @@ class LocalTombstones(NodeProtocol):
                 self._journal.store(slot, row_key, base, left)
             except PageUnreadable:
                 continue  # as if this node had missed the drop
+        # This lookup compares nothing. It only calls `then` after the last load.
         loads = Lookup((), lambda _: then(), parts=len(cold) + 1)
         for row_key, of_key in cold.items():
             drop = partial(self._drop, of_key, stamp, loads.finish_part)

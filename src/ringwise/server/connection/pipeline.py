@@ -170,7 +170,11 @@ class Pipeline:
             if count == 2:
                 name, key = arguments
                 if name in _GET and (not reading or len(reading) < self._window.reads_max or self._may_read()):
-                    if key and len(key) <= paths.get_key_max and (key not in self._setting or self._is_set(key)):
+                    if (
+                        key
+                        and len(key) <= paths.get_key_max
+                        and (key not in self._setting or self._is_set_answered(key))
+                    ):
                         reading[key] = batch
                         get = client.node.get  # Python calls a function in an attribute faster in two steps.
                         get(key, client.level, batch, index)
@@ -280,7 +284,7 @@ class Pipeline:
         command, line = self._table.innermost(request)
         return command is not None and follows_set(self._client, self._table, command, line)
 
-    def _is_set(self, key: bytes) -> bool:
+    def _is_set_answered(self, key: bytes) -> bool:
         """Returns whether the connection's last SET of the key is answered."""
         return not self._client.order.is_setting((key,))
 
