@@ -82,6 +82,7 @@ def test_the_last_address_serves_while_the_name_service_is_away(pods, service, t
     n3.end()
     n3.run(n1)
     n1.wait_for("link_up peer=n3", links + 1)
+    until(lambda: n1.ask("INFO", "ringwise")["members_up"] == 3, "gossip to tell n1 that n3 is back")
     assert n1.ask("RW.AT", "all", "GET", "key") == "value"
     for pod in (n1, n3):
         pod.wait_for("DNS")
