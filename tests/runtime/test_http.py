@@ -16,9 +16,11 @@ from tests.runtime.helpers import until
 from tests.runtime.http_server import GET, PUT, Port, answer, run
 
 from ringwise.core.consistency import Level
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.sink import NULL_SINK
 from ringwise.runtime.http import LIMITS
 from ringwise.runtime.sockets import READ_BYTES_MIN, TURN_READ_BYTES_MAX
+from ringwise.runtime.turn import Turn
 from ringwise.server.connection.patience import WAITING_MS
 
 
@@ -232,6 +234,43 @@ def test_a_write_is_dropped_if_its_client_has_given_up_while_the_node_read_the_b
             await until(lambda: not port.server._memory_bytes)
         assert (b"k" in port.node.records) != closes
 
+    run(test)
+
+
+BATCH = b'{"items": [{"key": "k", "value": "old"}]}'
+WRITES = {
+    "put": PUT + b"Content-Length: 3\r\n\r\nold",
+    "delete": b"DELETE /api/v1/kv/k HTTP/1.1\r\nHost: x\r\n\r\n",
+    "batch": b"POST /api/v1/batch/put HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
+    b"Content-Length: %d\r\n\r\n%s" % (len(BATCH), BATCH),
+}
+
+
+@pytest.mark.parametrize("write", WRITES)
+@pytest.mark.parametrize("closes", [False, True])
+def test_a_write_waits_for_a_lost_close_if_its_node_is_frozen_just_before_it_begins(write, closes, monkeypatch):
+    def thaw_and_enter(turn, enter=Turn.enter_clients):
+        now = turn._node.now
+        now.now_ms += 2_000
+        now.note_standstill(now.now_ms, 2_000)
+        enter(turn)
+
+    async def test(port: Port) -> None:
+        node = port.node
+        before = node._write(b"k", Write(b"before"))
+        reader, writer = await port.open()
+        writer.write(WRITES[write])
+        await until(lambda: node.now.closes_until_ms > node.now.now_ms)
+        assert node.records[b"k"] == before
+        if closes:
+            writer.close()
+            await until(lambda: not port.server.connections)
+        node.now.now_ms = node.peers.now.now_ms = node.now.closes_until_ms
+        node.timers.run()
+        assert (node.records[b"k"] == before) == closes
+        assert closes or (await answer(reader))[0] in (200, 204)
+
+    monkeypatch.setattr(Turn, "enter_clients", thaw_and_enter)
     run(test)
 
 

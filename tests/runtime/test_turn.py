@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from itertools import chain, repeat
 from types import SimpleNamespace
 
 import pytest
@@ -115,6 +116,25 @@ def test_a_turn_that_no_client_begins_knows_its_microseconds(monkeypatch):
         monkeypatch.setattr(time, "time_ns", lambda: 1_700_000_000_000_250_000)
         Turn(asyncio.get_running_loop(), node, node, _nothing, _raise).enter()
         assert told == [0.25]
+
+    uvloop.run(scenario())
+
+
+@pytest.mark.parametrize("looks_before", range(3))
+def test_the_stamps_never_pass_a_pause_that_the_node_has_not_heard_of(looks_before, monkeypatch):
+    async def scenario():
+        node, gaps_ms, advances_ms = FakeNode(), [], []
+        node.note_gap = lambda _end_ms, gap_ms, _busy_ms: gaps_ms.append(gap_ms) or gap_ms > 1_000
+        node.advance = advances_ms.append
+        monkeypatch.setattr(turns, "_clock", lambda: 100.0)
+        turn = Turn(asyncio.get_running_loop(), node, node, _nothing, _raise)
+        turn.start()
+        turn.enter()
+        times_s = chain(repeat(100.0, looks_before), repeat(106.0))
+        monkeypatch.setattr(turns, "_clock", lambda: next(times_s))
+        turn.enter_clients()
+        turn.stop()
+        assert max(gaps_ms) == 6_000 or max(advances_ms) < 1
 
     uvloop.run(scenario())
 

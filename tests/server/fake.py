@@ -35,6 +35,7 @@ from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.keyspace.key_counts import BucketKeys
 from ringwise.core.keyspace.named_slots import NamedSlots
 from ringwise.core.keyspace.scan import Done, Page
+from ringwise.core.local.abandoned_writes import AbandonedWrites
 from ringwise.core.local.interface import Backlog
 from ringwise.core.operations.group import OutOfReach, WideStep, _OneWorkingCopy
 from ringwise.core.operations.table import Step, step_of
@@ -247,6 +248,7 @@ class FakeNode:
         )
         peers.set_dead(member.id for member in (*MEMBERS, FOURTH) if member.id != self.id)  # so nothing waits for them
         self.fibers, self.slices = Fibers(), Slices()
+        self.abandoned = AbandonedWrites(SimpleNamespace(now=self.now, timers=peers.timers))
         self.kept_replies = KeptReplies(peers, self.config.request_timeout_ms, 1)
         self.loader: Any = SimpleNamespace(read_pages=lambda job, then, **_: then(job()))
         self.slices.in_worker = self.loader.read_pages

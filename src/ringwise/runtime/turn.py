@@ -149,9 +149,10 @@ class Turn:
         exact timestamps.
         """
         was_open = self._open
+        now_ms = elapsed_ms()  # Read after `enter`, it could lie beyond a pause of which the node knows nothing (R22).
         self.enter()
         if was_open:
-            self._node.advance(self._past_ms + elapsed_ms() - self.began_ms)
+            self._node.advance(self._past_ms + now_ms - self.began_ms)
 
     def time(self, replies: Sequence[object | None], durations: Durations, weight: int) -> None:
         """Starts to time a batch of commands, from the start of this turn until the end of the turn after which no entry of
