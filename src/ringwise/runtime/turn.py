@@ -149,7 +149,8 @@ class Turn:
         exact timestamps.
         """
         was_open = self._open
-        now_ms = elapsed_ms()  # Read after `enter`, it could lie beyond a pause of which the node knows nothing (R22).
+        # The time is read before `enter` checks for a pause, so that no stamp lies beyond an unnoticed pause (R22).
+        now_ms = elapsed_ms()
         self.enter()
         if was_open:
             self._node.advance(self._past_ms + now_ms - self.began_ms)
