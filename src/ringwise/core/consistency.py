@@ -69,6 +69,7 @@ class Level(msgspec.Struct, frozen=True):
     write_scope: int = EVERYWHERE
     synced: bool = False  # that of the reads and steps on linearizable keys: owners answer with what is on their disks
     is_raised: bool = False  # its client has asked for a sloppy level, whose writes may end on fallback nodes (R11)
+    is_default: bool = False  # It is `local_quorum` only because there are several data centres. Nobody has chosen it.
     code: int = 0  # a small number for each level, by which the hot path groups operations
 
     def __post_init__(self) -> None:
@@ -119,6 +120,11 @@ class Level(msgspec.Struct, frozen=True):
 
     def needed_writes(self, n: int) -> int:
         return needed(self.w, n)
+
+    def has_majority(self, n: int) -> bool:
+        """Returns whether the level reads and writes a majority of all `n` owners, and not only of one data centre."""
+        is_local = LOCAL in (self.read_scope, self.write_scope)
+        return not is_local and 2 * min(needed(self.r, n), needed(self.w, n)) > n
 
     def check(self, n: int) -> None:
         """Raises ImpossibleLevel if the level needs more than `n` owners."""
@@ -215,6 +221,7 @@ LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG = (
     Level(level.r, level.w, level.repair, f"local_{level.name}", level.sloppy, read_scope=LOCAL, write_scope=LOCAL)
     for level in (ONE, QUORUM, STRONG)
 )
+LOCAL_BY_DEFAULT = msgspec.structs.replace(LOCAL_QUORUM, is_default=True)
 EACH_QUORUM = Level(r=MAJORITY, w=MAJORITY, repair=False, name="each_quorum", read_scope=EACH, write_scope=EACH)
 # No other level has such a name, because `parse` shortens it.
 RAISED_QUORUM, RAISED_LOCAL_QUORUM = (

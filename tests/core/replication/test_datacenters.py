@@ -24,6 +24,7 @@ from ringwise.core.consistency import (
     EACH_QUORUM,
     LEVELS,
     LINEARIZABLE,
+    LOCAL_BY_DEFAULT,
     LOCAL_ONE,
     LOCAL_QUORUM,
     LOCAL_STRONG,
@@ -71,7 +72,7 @@ def test_a_relay_passes_no_old_frame_to_an_owner_that_may_have_restarted() -> No
 def test_both_sides_of_a_cut_go_on_and_keep_both_values() -> None:
     world = World()
     world.split(*world.us)
-    assert world.eu[0].bucket.default is LOCAL_QUORUM
+    assert world.eu[0].bucket.default is LOCAL_BY_DEFAULT
     assert world.write(world.eu[0], OLD, LOCAL_QUORUM) and world.write(world.us[0], NEW, LOCAL_QUORUM)
     assert world.shows(OLD, world.eu[1], LOCAL_QUORUM) and world.shows(NEW, world.us[1], LOCAL_QUORUM)
     world.heal()
@@ -163,7 +164,7 @@ def test_a_data_centre_is_added_and_the_first_one_ends() -> None:
         world.ask_to_join(world.us[-1], world.eu[0])
     world.finish_moves(world.eu[0])
     assert world.holders(OLD) == set(world.nodes)
-    assert all(node.bucket.default is LOCAL_QUORUM for node in world.nodes)
+    assert all(node.bucket.default is LOCAL_BY_DEFAULT for node in world.nodes)
     assert "3 copies in eu" in str(world.decide(partial(world.us[0].set_weight, "n1", 0.0)))
     change = partial(bucket_rules.change, label="0", settings=Settings(n={"us": 3}))
     assert isinstance(world.decide(partial(world.us[0].change_buckets, change)), Document)

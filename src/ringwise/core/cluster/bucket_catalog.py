@@ -31,7 +31,7 @@ from ringwise.core.cluster.ring import (
     tag_of,
 )
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.consistency import LINEARIZABLE, LOCAL_QUORUM, QUORUM, Level
+from ringwise.core.consistency import LINEARIZABLE, LOCAL_BY_DEFAULT, QUORUM, Level
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import (
     BUCKET_NUMBER_BYTES,
@@ -77,6 +77,7 @@ class Bucket:
         # R13: somebody may hear its key events, so the first live owner of a key coordinates all its changes.
         self.has_events = False
         self.events_since_ms = 0
+        self.copies = 1  # of each key, in all data centres together
         self.has_pages = False  # its large collections are stored in pages (S10)
         self.outlasts_flushes = False  # Nodes keep its rows for a while after a flush (S13).
         # The bodies of large copies, by the row key of their actor (V11).
@@ -143,6 +144,16 @@ class Bucket:
     def last_wins(self) -> bool:
         return self.rules.policy == LWW
 
+    def prefers_availability(self, level: Level) -> bool:
+        """Returns whether somebody has chosen availability over agreement for a request at `level` (R23).
+
+        The bucket's owner has done so with ordered conditions or the engine `memory`. A client or an operator has done so
+        with a level that lacks a majority of all copies.
+        """
+        if self.evicts or self.rules.conditions == "ordered":
+            return True
+        return not (level is QUORUM or level.is_default or level.has_majority(self.copies))
+
     def conditional(self, level: Level) -> Level:
         """Returns the consistency level at which a conditional command, such as SET NX, runs if its client has asked for
         `level`.
@@ -192,13 +203,14 @@ class BucketCatalog:
         """
         document = self._topology.document
         rules = document.all_buckets() if document else [BucketRules(number) for number in range(NUMBERED_BUCKETS)]
-        default = LOCAL_QUORUM if self._topology.spans_datacenters else QUORUM
+        default = LOCAL_BY_DEFAULT if self._topology.spans_datacenters else QUORUM
         for each in rules:
             bucket = self._buckets.get(each.number)
             if bucket is None:
                 bucket = self._buckets[each.number] = Bucket(each, default)
             elif bucket.rules != each or bucket.default is not default:
                 bucket.apply_rules(each, default)
+            bucket.copies = len(self._topology.owners[bucket.slots.start])
             bucket.has_pages = not each.evicts
             bucket.outlasts_flushes = not each.evicts
         for number in self._buckets.keys() - {each.number for each in rules}:

@@ -77,8 +77,8 @@ def level_of(request: Request, node: Node) -> Level:
     for which, count in counts.items():
         if not _COUNT.fullmatch(count):
             raise _bad_level(f"{which} is a number of owners, from 1 to as many as a key has")
-    if node.bucket.level is not None and not counts and "Consistency" not in request.headers:
-        return node.bucket.level
+    if not counts and "Consistency" not in request.headers:
+        return node.bucket.level or default_level(node)
     name = request.headers.get("Consistency", default_level(node).name).strip().lower()
     level = ONE if name == "eventual" else _level(name)
     return _level(",".join(f"{which.lower()}={count}" for which, count in counts.items())) if counts else level

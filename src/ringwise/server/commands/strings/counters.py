@@ -4,7 +4,16 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from ringwise.core.consistency import EVERYWHERE, LOCAL, LOCAL_QUORUM, QUORUM, RAISED_LOCAL_QUORUM, RAISED_QUORUM, Level
+from ringwise.core.consistency import (
+    EVERYWHERE,
+    LOCAL,
+    LOCAL_BY_DEFAULT,
+    LOCAL_QUORUM,
+    QUORUM,
+    RAISED_LOCAL_QUORUM,
+    RAISED_QUORUM,
+    Level,
+)
 from ringwise.core.data.record import COUNTER_MAX
 from ringwise.core.data.types.counter import INTEGER_MAX
 from ringwise.core.operations import counters
@@ -66,7 +75,13 @@ def _overlapping(view: View, key: Key, level: Level) -> Level:
     """Returns the level at which RW.INCR runs, whose reads must see its earlier writes. A quorum level is raised to one that
     ensures this. Raises CommandError for any other level that is sloppy, or whose R + W does not exceed the number of owners.
     """
-    level = RAISED_QUORUM if level is QUORUM else RAISED_LOCAL_QUORUM if level is LOCAL_QUORUM else level
+    level = (
+        RAISED_QUORUM
+        if level is QUORUM
+        else RAISED_LOCAL_QUORUM
+        if level in (LOCAL_QUORUM, LOCAL_BY_DEFAULT)
+        else level
+    )
     topology = view.node.topology
     number = topology.owner_set[view.bucket.slot_of(key)]
     reads = topology.in_scope(number, level.read_scope)
