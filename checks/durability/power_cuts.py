@@ -163,7 +163,7 @@ class Machine:
         position = store.append(chunks)
         # The rule of core/turn_end.py, which the simulator tests with whole nodes.
         for write in writes:
-            write.position = position if store.waits_for_sync or write.is_awaited else 0
+            write.position = position if store.awaited >= position or write.is_awaited else 0
             if write.is_awaited:
                 store.sync_soon()
         self._waiting += writes

@@ -94,6 +94,7 @@ class DictStore:
         self.waiting: list[tuple[bytes, Callable[[], None]]] = []
         self.log: list[bytes] = []
         self.sync_mode = "periodic"
+        self.sync_ms = 0.0
         self.position = 0
         self.written = self.removed_members = 0
         self.budget = Budget()
@@ -116,8 +117,8 @@ class DictStore:
         self.fail_walks = False
 
     @property
-    def waits_for_sync(self) -> bool:
-        return self.sync_mode == "batch"
+    def awaited(self) -> int:
+        return self.position if self.sync_mode == "batch" else 0
 
     @property
     def is_full(self):
@@ -216,7 +217,8 @@ class DictStore:
         return self.position
 
     def sync_soon(self) -> None:
-        self.sync()
+        if self.sync_mode != "batch":  # There, the test says when a sync ends.
+            self.sync()
 
     def load(self, slot: int, row_key: bytes, then: Callable[[], None]) -> bool:
         self.waiting.append((row_key, then))

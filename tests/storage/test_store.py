@@ -13,8 +13,18 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from tests.storage.fakes import BUCKET, ManualWorker, chunk, record, row
 from tests.storage.machine import SMALL, Machine
 
+from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS, slot_of
-from ringwise.core.data.keys import POSITION_BITS, key_of, position_of, storage_key
+from ringwise.core.data.keys import (
+    POSITION_BITS,
+    BucketIncarnation,
+    first_incarnation,
+    key_of,
+    position_of,
+    storage_key,
+)
+from ringwise.core.local.step_rows import row_key_of
+from ringwise.core.peers.chunks import encode_chunk
 from ringwise.sim.engine import ModelEngine, ModelWriter
 from ringwise.storage.errors import ReadFailed, WritingEnded
 from ringwise.storage.reclaim import LOOK_MS
@@ -434,12 +444,12 @@ def test_s3_while_a_periodic_sync_takes_too_long_writes_wait_for_the_disk() -> N
     for passed_ms, waits in ((0, False), (900, False), (200, True), (5000, True)):
         machine.time_ms += passed_ms
         machine.store.end_turn()
-        assert machine.store.waits_for_sync is waits
+        assert (machine.store.awaited > machine.store.synced) is waits
     machine.write(2, b"b")
     machine.worker.drain()
     assert machine.store.synced < machine.store.position
     machine.store.end_turn()
-    assert not machine.store.waits_for_sync
+    assert machine.store.awaited <= machine.store.synced
     machine.worker.drain()
     assert machine.store.synced == machine.store.position
 
@@ -726,3 +736,18 @@ TestLargeSlots = LargeSlots.TestCase
 TestLargeSlots.settings = settings(max_examples=20, stateful_step_count=40, deadline=None)
 TestStoreHistories = StoreHistories.TestCase
 TestStoreHistories.settings = settings(max_examples=40, stateful_step_count=40, deadline=None)
+
+
+@pytest.mark.parametrize("syncs_caches", [False, True])
+def test_s3_in_mode_batch_only_what_is_no_cache_waits_for_the_disk_unless_caches_were_asked_for(syncs_caches) -> None:
+    store = Machine(StoreConfig(sync_mode="batch", syncs_caches=syncs_caches)).store
+    cache = BucketIncarnation(1, first_incarnation("memory"))
+    store.memory.set_buckets({cache.prefix: BucketRules(1, engine="memory", max_mb=1, eviction="lru")}, [cache.prefix])
+
+    def waits(*row_keys: bytes) -> bool:
+        count = len(row_keys)
+        return store.append([encode_chunk([0] * count, row_keys, [b""] * count, [b""] * count)]) == store.awaited
+
+    cached, kept = cache.row_key(b"k"), BucketIncarnation(0, 1).row_key(b"k")
+    assert waits(cached) is waits(row_key_of(cached)) is syncs_caches
+    assert waits(kept) and waits(row_key_of(kept)) and waits(row_key_of(cached), row_key_of(b""))

@@ -275,10 +275,8 @@ PORT = click.IntRange(1, 65535)
 @click.option(
     "--sync",
     type=click.Choice(SYNC_MODES),
-    default="periodic",
-    show_default=True,
-    help="When writes are synced to disk: every second (periodic), before each reply (batch), or when the operating "
-    "system chooses (off).",
+    help="When writes are synced to disk: before each reply (batch), every second (periodic), or when the operating "
+    "system chooses (off). The default is batch, and periodic for buckets with the engine memory.",
 )
 @click.option(
     "--level",

@@ -62,8 +62,8 @@ class Acknowledgements(NodeProtocol):
         replies = replica.replies
         quorum.unlogged = []
         replica.replies = []
-        if store.failed or (store.waits_for_sync and store.synced < store.position):
-            self._unsynced.append(_Unsynced(store.position, writes, replies))
+        if store.failed or store.synced < store.awaited:
+            self._unsynced.append(_Unsynced(store.awaited, writes, replies))
             self._turn.next |= turn_end.EARLIER_ACKNOWLEDGEMENTS
             if store.failed:
                 self._refuse_all()

@@ -245,7 +245,8 @@ class Process:
             engine,
             self._worker,
             StoreConfig(
-                sync_mode=settings.sync,
+                sync_mode=settings.sync or "batch",
+                syncs_caches=settings.sync is not None,
                 memtable_bytes=config.memtable_bytes,
                 cache_bytes=settings.cache_mb * MEBIBYTE,
                 cold_queue_max=config.cold_queue_max,
@@ -322,7 +323,7 @@ class Process:
             settings.port,
             os.getpid(),
             started_ms,
-            settings.sync,
+            store.sync_mode,
             partial(self._usage, engine),
             # Only for `ringwise dev`.
             partition=peers.set_partition if settings.stop_with_stdin and not settings.shares_ports else None,

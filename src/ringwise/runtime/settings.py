@@ -50,7 +50,7 @@ class Settings:
     tls_key: Path | None = None
     tls_ca: Path | None = None
     insecure: bool = False  # serves other machines without a password
-    sync: Literal["periodic", "batch", "off"] = "periodic"
+    sync: Literal["periodic", "batch", "off"] | None = None  # None: `batch`, but `periodic` for `memory` buckets
     level: str = ""  # empty: it depends on the number of data centres
     replicas: int = 3
     weight: float = 1.0

@@ -29,7 +29,8 @@ from ringwise.core.data.record import memory_size_of
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.keyspace.full_disks import AMPLE, FULL, Space
 from ringwise.core.local.interface import Backlog, DropApproval, LogFailed
-from ringwise.core.peers.chunks import encode_chunk
+from ringwise.core.local.step_rows import serves_cache
+from ringwise.core.peers.chunks import encode_chunk, row_keys_in
 from ringwise.core.status_conditions import Conditions
 from ringwise.storage.bulk.ingestion import Ingestion, StorePort
 from ringwise.storage.disk import Disk, StartSync
@@ -92,6 +93,9 @@ class StoreConfig:
     """The settings of a store. Sizes are in bytes."""
 
     sync_mode: SyncMode = "periodic"
+    syncs_caches: bool = (
+        True  # Sync mode `batch` holds for `memory` buckets, too. Otherwise these are synced periodically.
+    )
     memtable_bytes: int = 256 * MEBIBYTE  # larger flushes make fewer SSTables to compact, and a longer replay
     cache_bytes: int = 256 * MEBIBYTE
     segment_bytes: int = 64 * MEBIBYTE  # the log is cut by whole segments
@@ -138,6 +142,7 @@ class Store(Records, StoreLog):
         """
         config = config or StoreConfig()
         StoreLog.__init__(self, disk, config.sync_mode, clock_ms, conditions, start_sync)
+        self._syncs_caches = config.syncs_caches
         self.budget = Budget()
         self._segment_bytes = config.segment_bytes
 
@@ -392,7 +397,13 @@ class Store(Records, StoreLog):
             self._memtable_bytes += len(chunk) + ENTRY_BYTES * count
         if self.memory.unlogged:
             chunks = list(map(self.memory.as_logged, chunks))
-        return self._log.append(chunks)
+        position = self._log.append(chunks)
+        if self.sync_mode == "batch" and (self._syncs_caches or not self._are_of_caches(chunks)):
+            self._batch_end = position
+        return position
+
+    def _are_of_caches(self, chunks: Sequence[bytes]) -> bool:
+        return bool(self.memory.buckets) and all(all(map(serves_cache, row_keys_in(chunk))) for chunk in chunks)
 
     def begin_ingestion(self) -> Ingestion:
         """Returns a new `Ingestion`, which stores the batches of rows from one sender, bypassing the log and the memtable."""

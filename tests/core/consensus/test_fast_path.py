@@ -15,7 +15,7 @@ from ringwise.core.fibers import wait
 from ringwise.core.operations.receipt import StepWithReceipt, decode_receipt
 from ringwise.core.operations.table import Step
 from ringwise.core.peers.chunks import decode_chunk
-from ringwise.core.peers.messages import AcceptSteps, AcquireLease, Settled
+from ringwise.core.peers.messages import AcceptSteps, AcquireLease, PrepareStep, Settled
 
 
 class Append(Step, kw_only=True):
@@ -167,7 +167,31 @@ def test_a_change_that_is_accepted_after_the_append_of_its_turn_waits_for_the_ne
     node.receive(link, grants[0])
     replies = scene.play("deliver", "tick 1200")
     assert replies == ["a< -UNKNOWN" if log_fails else "a< 1"] * 2
-    assert bool(scene.sent("a>b", AcceptSteps)) is not log_fails
+    proposed = {name for each in scene.sent("a>b", AcceptSteps) for name in each.names}
+    assert (node.bucket.row_key(second.encode()) in proposed) is not log_fails
+
+
+def test_in_sync_mode_batch_a_change_is_proposed_only_when_the_disk_has_its_vote():
+    scene = Ballots(request_timeout_ms=1000)
+    store = scene.node("a").store
+    first, second = scene.keys_like_k(2)
+    scene.play("disk a slow", f"a> APPEND {first} x")
+    after_first = store.position
+    scene.play(f"a> APPEND {second} x")
+    assert not scene.sent("a>b", AcceptSteps)
+    store.synced = after_first
+    assert scene.play("tick 1") == ["a< 1"]
+    assert [each.names for each in scene.sent("a>b", AcceptSteps)] == [[scene.node("a").bucket.row_key(first.encode())]]
+    assert scene.play("disk a ok", "tick 1") == ["a< 1"]
+    assert not scene.sent("a>b", PrepareStep)
+
+
+def test_in_sync_mode_batch_a_grant_brings_its_promise_when_the_disk_has_it():
+    scene = Ballots(request_timeout_ms=1000)
+    assert not scene.play("disk b slow", "a> APPEND k x", "tick 1")
+    assert not scene.sent("a>b", AcceptSteps)
+    assert scene.play("disk b ok", "tick 1") == ["a< 1"]
+    assert scene.sent("a>b", AcceptSteps) and not scene.sent("a>b", PrepareStep)
 
 
 def test_a_ballot_under_which_a_change_was_proposed_is_not_withdrawn():

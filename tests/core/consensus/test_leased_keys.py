@@ -47,10 +47,9 @@ def test_a_grant_is_no_promise_while_an_earlier_write_is_in_doubt(scene):
     assert not is_promised(scene, lease)
 
 
-@pytest.mark.parametrize("disk", ["slow", "failed"])
-def test_a_grant_is_no_promise_if_the_own_vote_needs_a_sync_or_cannot_be_logged(scene, disk):
+def test_a_grant_is_no_promise_if_the_own_vote_cannot_be_logged(scene):
     lease = scene.lease()
-    scene.do_disk("a", disk)
+    scene.do_disk("a", "failed")
     assert not is_promised(scene, lease)
 
 

@@ -57,7 +57,7 @@ def _unlogged(vote: StepVote, only_reads: bool) -> StepVote:
 
 class _AfterLog(Struct):
     then: Callable[[], None]
-    position: int = -1  # the position of the log at the end of the callback's turn; -1 until then
+    position: int = -1  # what the store awaits at the end of the callback's turn; -1 until then
 
 
 class StepAcceptor(VoteTable):
@@ -342,13 +342,13 @@ class StepAcceptor(VoteTable):
         """
         store = self._store
         waiting = self.waiting
-        if store.failed or not store.waits_for_sync:
+        if store.failed or store.awaited <= store.synced:
             due = [*waiting]
             waiting.clear()
         else:
             due = []
             for each in takewhile(lambda each: each.position < 0, reversed(waiting)):
-                each.position = store.position
+                each.position = store.awaited
             while waiting and waiting[0].position <= store.synced:
                 due.append(waiting.popleft())
         for each in due:

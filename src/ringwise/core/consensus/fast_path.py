@@ -67,6 +67,10 @@ class _Proposal(Struct, Sink, eq=False):
         self.then(Ending(error))
 
 
+# Proposals by granting owner, set of owners, bucket, epoch and sync.
+type _Proposals = defaultdict[tuple[NodeId, int, int, int, bool], list[_Proposal]]
+
+
 class FastPath(NodeProtocol):
     """Runs *steps* (updates, MULTIs or scripts) on one key, and has the owners accept their change by Paxos.
 
@@ -79,8 +83,8 @@ class FastPath(NodeProtocol):
         self._keys = keys
         self._short_cut = short_cut
         self._acceptor = keys.acceptor
-        # The proposals that this node has accepted in this turn, by granting owner, set of owners, bucket, epoch and sync.
-        self._unsent: defaultdict[tuple[NodeId, int, int, int, bool], list[_Proposal]] = defaultdict(list)
+        self._unlogged: _Proposals = defaultdict(list)  # This node's votes on them go into one append to the log.
+        self._log_position = -1  # That append begins here.
 
     def promised_record(self, queue: KeyQueue, prepare: Prepare) -> bytes | None:
         """Returns this node's record of the key that `prepare` names, if the queue's running steps can take the fast path.
@@ -215,21 +219,18 @@ class FastPath(NodeProtocol):
         self._shared.proposals[change.row_key] = change.record, change.after
         receipt_row = None if proposal.receipt is None else proposal.receipt.row
         self._acceptor.accept_row(queue.row_key, ballot, topology.epoch, change.row, is_synced, receipt_row)
-        if not self._unsent:
-            self._acceptor.after_log(self._send)
+        if self._log_position != (position := self._store.position):
+            self._log_position = position
+            self._unlogged = defaultdict(list)
+            self._acceptor.after_log(partial(self._send, self._unlogged))
         kind = proposal.prepare.peer, topology.owner_set[queue.slot], queue.bucket.code, topology.epoch, is_synced
-        self._unsent[kind].append(proposal)
+        self._unlogged[kind].append(proposal)
 
-    def _send(self) -> None:
-        """Asks the other owners to accept the proposals that have not been sent yet. It first waits until this node's own
-        votes on those proposals are in the log.
-        """
-        if self._journal.entries and not self._store.failed:
-            self._acceptor.after_log(self._send)
-            return
-        unsent = self._unsent
-        self._unsent = defaultdict(list)
-        for (_, _, _, epoch, is_synced), proposals in unsent.items():
+    def _send(self, logged: _Proposals) -> None:
+        """Asks the other owners to accept proposals on which this node's own votes are in the log."""
+        if logged is self._unlogged:  # A log that has failed keeps its position.
+            self._log_position = -1
+        for (_, _, _, epoch, is_synced), proposals in logged.items():
             if is_synced:
                 self._shared.synced_log.after(partial(self._begin_rounds, proposals, epoch))
             else:
@@ -302,14 +303,11 @@ class FastPath(NodeProtocol):
             self._give_up(proposal)
 
     def _settle_unchanged(self, proposal: _Proposal) -> None:
-        """Closes the ballot of steps that have changed nothing, and reports their success. Linearizable steps first wait
-        until this node's log is synced, because their replies rely on a record that may not be on the disk yet.
+        """Closes the ballot of steps that have changed nothing, and reports their success. Their replies rely on a record that
+        may not be on the disk yet, so they first wait for the log as a vote does.
         """
         proposal.queue.lease.take_ballot()
-        if proposal.change.level.synced:
-            self._acceptor.after_log(partial(self._settle, proposal), is_synced=True)
-        else:
-            self._settle(proposal)
+        self._acceptor.after_log(partial(self._settle, proposal), proposal.change.level.synced)
 
     def _settle(self, proposal: _Proposal) -> None:
         # hot path

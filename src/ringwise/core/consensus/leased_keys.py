@@ -199,7 +199,7 @@ class LeasedKeys(NodeProtocol):
         # hot path
         if record[CHECKSUM] != prepare.checksum or None in lease.told or lease.is_doubted or lease.has_lapsed:
             return False
-        if self._store.waits_for_sync or self._store.failed:
+        if self._store.failed:
             return False
         if (needs_conversion if prepare.is_synced else is_linearizable)(record):
             return False

@@ -311,7 +311,7 @@ class VoteTable(NodeProtocol):
         after it is logged.
         """
         # hot path
-        if self._store.failed or self._store.waits_for_sync or not self.is_calm(name, ballot):
+        if self._store.failed or not self.is_calm(name, ballot):
             return False
         self.log_open(self.promise(name, slot, ballot, [row_key], is_synced))
         return True

@@ -429,8 +429,7 @@ class Leases(NodeProtocol):
         if not (chosen := _fewest(self._me, self._best_first(replicas), replicas.is_majority)):
             self.without_majority += is_lease
             return (), False, is_exact and not level.sloppy, False
-        needs_disk = level.repair and self._store.sync_mode == "batch"  # R3
-        is_read = len(chosen) >= need and replicas.extra is None and not needs_disk
+        is_read = len(chosen) >= need and replicas.extra is None
         are_two_enough = len(chosen) == replicas.needed(level.w) == 2 and not (replicas.special or replicas.removed)
         may_prepare = is_read and is_exact and are_two_enough and not self._topology.spans_datacenters
         return self._choices.setdefault(number << 20 | level.code, (sorted(chosen), is_read, is_exact, may_prepare))

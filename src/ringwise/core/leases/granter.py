@@ -376,8 +376,8 @@ class Granter(NodeProtocol):
         """Sends `grants` to another node. If that node has sent Paxos prepares with its request, adds the promises that this
         owner can give at once.
 
-        A promise is sent only after it is written to the commit log. For a linearizable operation, the log must also be
-        synced to disk first.
+        A promise is sent only after it is written to the commit log. For a linearizable operation, and in sync mode `batch`,
+        the log must also be synced to disk first.
         """
         # hot path
         synced: Granted | None = None  # the other grants do not wait for the disk
@@ -392,7 +392,7 @@ class Granter(NodeProtocol):
                 continue
             if not self.votes.promise_with_grant(name, slot, asker.ballot, row_key, is_synced):
                 continue
-            if is_synced:
+            if is_synced or self._store.sync_mode == "batch":
                 synced = synced or structs.replace(grants, checksums={}, promised={})
                 synced.checksums[name] = grants.checksums.pop(name)
                 synced.promised[name] = record[CHECKSUM]

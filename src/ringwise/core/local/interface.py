@@ -170,15 +170,16 @@ class Store(Protocol):
     """
 
     sync_mode: str  # "periodic", "batch" or "off" (S3)
+    sync_ms: float  # how long the last sync has taken
     budget: Budget  # of all background work of the node (S5)
     writes_pages: bool  # flushes store large collections as pages, which release 0.4.0 cannot read (S10)
     is_paced: bool  # It is `overloaded`, because writes wait for a compaction of the full disk (S12).
 
     @property
-    def waits_for_sync(self) -> bool:
-        """Returns whether writes are acknowledged only when they are on the disk.
+    def awaited(self) -> int:
+        """Returns the byte offset up to which the commit log must be synced before this node acknowledges what it has logged.
 
-        That holds in sync mode `batch`, and while the present sync takes too long (S3).
+        It follows the end of the log in sync mode `batch`, and while the present sync takes too long (S3).
         """
 
     @property

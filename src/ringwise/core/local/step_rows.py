@@ -13,7 +13,7 @@ from ringwise.core.data import record as records
 from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.indexed_collection import as_indexed, indexed_if_large
-from ringwise.core.data.keys import HINTS
+from ringwise.core.data.keys import BUCKET_BYTES, HINTS, is_memory_row, key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_set_aside
 from ringwise.core.data.strings import patches
@@ -55,6 +55,13 @@ def decode_row(row: bytes) -> StoredStep:
 
 def row_key_of(lane: bytes) -> bytes:
     return HINTS.row_key(STEPS + lane)
+
+
+def serves_cache(row_key: bytes) -> bool:
+    """Returns whether a row is of a `memory` bucket, or is a vote or a hint on a key of such a bucket."""
+    if row_key.startswith(HINTS.prefix):
+        row_key = key_of(row_key)[len(STEPS) :]
+    return len(row_key) > BUCKET_BYTES and is_memory_row(row_key)
 
 
 def steps_in(lane: bytes, row: bytes) -> list[tuple[bytes, StoredStep]]:

@@ -56,13 +56,12 @@ class SyncedLog:
         # hot path
         store = self._store
         waiting = self._waiting
-        if self._is_noted or store.waits_for_sync:
-            self._position = store.position
-            self._is_noted = False
+        self._position = store.position if self._is_noted else max(self._position, store.awaited)
+        self._is_noted = False
         if self._new:
             waiting.append((self._position, self._new))
             self._new = []
-            if self._position > store.synced and store.sync_mode != "batch":
+            if self._position > store.synced:
                 store.sync_soon()
         due: list[Work] = []
         while waiting and (waiting[0][0] <= store.synced or store.failed or store.sync_mode == "off"):

@@ -306,12 +306,15 @@ class ParticipantVoting:
         """Returns how long to wait for a silent voter before the transaction tries another one. The time grows with each
         earlier failure of a voter in this transaction.
 
-        If votes have to be synced to disks, the time is a whole request timeout, because another voter would be no faster.
+        A voter's disk may be as slow as this node's. Linearizable votes get a whole request timeout, because they are the only
+        ones for which a disk is synced in every mode.
         """
         shared = self._shared
-        if self.level.synced or shared.store.waits_for_sync:
+        if self.level.synced:
             return float(shared.config.request_timeout_ms)
         hedge_ms = shared.config.hedge_ms * shared.now.slowness
+        if shared.store.sync_mode == "batch":
+            hedge_ms += shared.store.sync_ms
         return hedge_ms * 3.0 ** min(1 + sum(self._terms.avoided.values()), 4) + MS_A_KEY * self._keys
 
     def _unfit_in(self, voters: Sequence[NodeId], votes: dict[NodeId, StepVote]) -> dict[NodeId, list[int]]:

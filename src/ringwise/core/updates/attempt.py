@@ -139,7 +139,9 @@ class Attempt(Struct, LeasedKey, eq=False):
         else:
             need = ANY_KEY if queue.has_scripts and queue.may_widen() else ONE_KEY
         route = choose_route(need, finding)
-        if route is MERGE:
+        if route is MERGE and self.level.repair and means.shared.store.sync_mode == "batch":
+            means.keys.ask_owners(self)  # R3: unlike a promise, a plain grant does not wait for the disk.
+        elif route is MERGE:
             self._merge(b"", local)
         elif route is FAST_PATH:
             assert lease.prepare is not None and promised is not None

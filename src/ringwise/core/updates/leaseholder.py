@@ -161,14 +161,13 @@ class Leaseholder(NodeProtocol):
 
     def _prepare_for(self, queue: KeyQueue, first: Waiting) -> Prepare | None:
         """Returns the Paxos prepare message to send along with the request for the lease, which saves a round trip. Returns
-        None unless the step `first` needs Paxos, and uses only a single key. Also returns None in a grouped bucket, or if the
-        store waits for a sync of each write.
+        None unless the step `first` needs Paxos, and uses only a single key. Also returns None in a grouped bucket.
         """
         # hot path
         step = first.step
         bucket = queue.bucket
         is_agreed = (first.decides or first.key != queue.key) and not (step.is_several or step.only_reads)
-        if not is_agreed or queue.needs != NOTHING or bucket.grouped or self._store.waits_for_sync:
+        if not is_agreed or queue.needs != NOTHING or bucket.grouped:
             return None
         settled = self._keys.acceptor.settled(queue.row_key, EVERYWHERE)
         receipt = bucket.row_key(step.receipt_key) if type(step) is StepWithReceipt else b""

@@ -9,7 +9,7 @@ from ringwise.storage.disk import Disk, StartSync
 from ringwise.storage.log.commitlog import CommitLog, SyncMode
 
 MEBIBYTE = 1024 * 1024
-SYNC_EVERY_MS = 1000.0  # sync mode `periodic`, as Redis `everysec`
+SYNC_EVERY_MS = 1000.0  # for what nobody waits for, as Redis `everysec`
 SLOW_SYNC_MS = 100.0
 SLOW_RUN_MS = 1_000.0  # A disk is slow when slow syncs have taken so long in a row.
 SLOW_KNOWN_MS = 60_000.0  # It stays so until a sync is quick, or until there has been none for so long.
@@ -34,7 +34,8 @@ class StoreLog:
         start_sync: StartSync | None,
     ) -> None:
         self.sync_mode: str = sync_mode
-        self.waits_for_sync = sync_mode == "batch"
+        self._batch_end = 0  # In sync mode `batch`, the last write that needs the disk ends at this position.
+        self._is_overdue = False  # The sync under way has taken longer than SYNC_EVERY_MS.
         self.failed = False
         self.failure = ""
         self.conditions = conditions or Conditions()
@@ -45,7 +46,8 @@ class StoreLog:
         self._wanted = 0  # somebody waits until the log is synced up to here
         self._resume_ms = 0.0  # when a full disk is checked again
         self._timed: tuple[float, int] | None = None  # The sync under way began at this time, with so much synced.
-        self._slow_sync_ms = self._slow_run_ms = self._slow_until_ms = 0.0
+        self.sync_ms = 0.0  # how long the last sync has taken
+        self._slow_run_ms = self._slow_until_ms = 0.0
 
     @property
     def position(self) -> int:
@@ -58,17 +60,19 @@ class StoreLog:
         return self._log.synced
 
     @property
+    def awaited(self) -> int:
+        """Returns the position up to which the log must be durable before the node acknowledges what it has logged so far."""
+        return self._log.position if self._is_overdue else self._batch_end
+
+    @property
     def slow_sync_ms(self) -> float:
         """Returns the duration of a recent sync in milliseconds, if the recent syncs have all taken more than SLOW_SYNC_MS.
         Otherwise returns 0 (R6).
         """
-        return self._slow_sync_ms if self._clock_ms() < self._slow_until_ms else 0.0
+        return self.sync_ms if self._clock_ms() < self._slow_until_ms else 0.0
 
     def sync_soon(self) -> None:
-        """Asks for an early sync of everything that is in the log now.
-
-        The request matters only in the sync mode `periodic`, which otherwise syncs once a second.
-        """
+        """Asks for a sync of everything that is in the log now, which may otherwise wait for a second."""
         self._wanted = self._log.position
 
     @property
@@ -89,16 +93,15 @@ class StoreLog:
             self._resume()
         if self._timed is not None:
             self._time_sync(*self._timed)
-        if self.sync_mode == "batch":
-            self._log.sync(self._start_sync)
-        elif self.sync_mode == "periodic":
+        if self.sync_mode != "off":
             now_ms = self._clock_ms()
+            is_wanted = self._log.synced < max(self._wanted, self._batch_end)
             if self._log.syncing:
-                self.waits_for_sync = now_ms >= self._sync_due_ms
-            elif now_ms >= self._sync_due_ms or self._log.synced < self._wanted:
-                self.waits_for_sync = False
+                self._is_overdue = now_ms >= self._sync_due_ms
+            elif is_wanted or now_ms >= self._sync_due_ms:
+                self._is_overdue = False
                 self._sync_due_ms = now_ms + SYNC_EVERY_MS
-                self._log.sync(self._start_sync if self._log.synced < self._wanted else None)
+                self._log.sync(self._start_sync if is_wanted else None)
         if self._timed is None and self._log.syncing:
             self._timed = self._clock_ms(), self._log.synced
 
@@ -111,12 +114,12 @@ class StoreLog:
         sync_ms = now_ms - began_ms
         run_ms = self._slow_run_ms + sync_ms if sync_ms > SLOW_SYNC_MS else 0.0
         if run_ms >= SLOW_RUN_MS:
-            self._slow_sync_ms = max(sync_ms, self._slow_sync_ms)
+            self.sync_ms = max(sync_ms, self.sync_ms)
             self._slow_until_ms = now_ms + SLOW_KNOWN_MS
         if self._log.synced > synced or not self._log.syncing:
             self._timed = None
             self._slow_run_ms = run_ms
-            self._slow_sync_ms = sync_ms
+            self.sync_ms = sync_ms
             if run_ms < SLOW_RUN_MS:
                 self._slow_until_ms = 0.0
 
