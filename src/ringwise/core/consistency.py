@@ -16,7 +16,7 @@ At `linearizable`, all operations on the key take effect one after another (core
 `one`, `quorum`, `local_one` and `local_quorum` are sloppy: if an owner cannot be reached, a fallback node counts
 (core/handoff/fallbacks.py). All others count owners only.
 
-A step that needs a majority *raises* a sloppy level. It then runs as at `strong`, but keeps its write barrier (R11).
+A step that needs a majority *raises* a sloppy level (R23). It then runs as at `strong`, but keeps its write barrier (R11).
 
 If R + W > N, every read meets every acknowledged write. If W + W > N, a later `SET` wins over an earlier one (V5).
 """
@@ -69,7 +69,7 @@ class Level(msgspec.Struct, frozen=True):
     write_scope: int = EVERYWHERE
     synced: bool = False  # that of the reads and steps on linearizable keys: owners answer with what is on their disks
     is_raised: bool = False  # its client has asked for a sloppy level, whose writes may end on fallback nodes (R11)
-    is_default: bool = False  # It is `local_quorum` only because there are several data centres. Nobody has chosen it.
+    is_default: bool = False  # It is, or was raised from, the `local_quorum` that nobody has chosen (R23).
     code: int = 0  # a small number for each level, by which the hot path groups operations
 
     def __post_init__(self) -> None:
@@ -122,9 +122,10 @@ class Level(msgspec.Struct, frozen=True):
         return needed(self.w, n)
 
     def has_majority(self, n: int) -> bool:
-        """Returns whether the level reads and writes a majority of all `n` owners, and not only of one data centre."""
-        is_local = LOCAL in (self.read_scope, self.write_scope)
-        return not is_local and 2 * min(needed(self.r, n), needed(self.w, n)) > n
+        """Returns whether the level reads and writes a majority of all `n` owners. `one` and local levels never do."""
+        if LOCAL in (self.read_scope, self.write_scope) or 1 in (self.r, self.w):
+            return False
+        return 2 * min(needed(self.r, n), needed(self.w, n)) > n
 
     def check(self, n: int) -> None:
         """Raises ImpossibleLevel if the level needs more than `n` owners."""
@@ -197,6 +198,8 @@ def covering(levels: tuple[Level, ...], n: int, spans_datacenters: bool) -> Leve
 @lru_cache(maxsize=256)
 def with_majority(level: Level, n: int, spans_datacenters: bool) -> Level:
     """Returns the client's `level`, raised if necessary so that it reads from and writes to a majority of all `n` owners."""
+    if level.is_default:
+        return RAISED_DEFAULT
     both = covering((level, STRONG), n, spans_datacenters)
     return RAISED_QUORUM if both is STRONG and (level.sloppy or level.is_raised) else both
 
@@ -228,7 +231,8 @@ RAISED_QUORUM, RAISED_LOCAL_QUORUM = (
     Level(MAJORITY, MAJORITY, True, f"r={name},w={name}", read_scope=scope, write_scope=scope, is_raised=True)
     for name, scope in ((STRONG.name, EVERYWHERE), (LOCAL_STRONG.name, LOCAL))
 )
-_RAISED = {level.name.encode(): level for level in (RAISED_QUORUM, RAISED_LOCAL_QUORUM)}
+RAISED_DEFAULT = msgspec.structs.replace(RAISED_QUORUM, name=RAISED_QUORUM.name.upper(), is_default=True)
+_RAISED = {level.name.encode(): level for level in (RAISED_QUORUM, RAISED_LOCAL_QUORUM, RAISED_DEFAULT)}
 
 LEVELS = {
     level.name.encode(): level

@@ -31,7 +31,7 @@ from ringwise.core.cluster.ring import (
     tag_of,
 )
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.consistency import LINEARIZABLE, LOCAL_BY_DEFAULT, QUORUM, Level
+from ringwise.core.consistency import LINEARIZABLE, LOCAL_BY_DEFAULT, QUORUM, RAISED_DEFAULT, RAISED_QUORUM, Level
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import (
     BUCKET_NUMBER_BYTES,
@@ -153,6 +153,15 @@ class Bucket:
         if self.evicts or self.rules.conditions == "ordered":
             return True
         return not (level is QUORUM or level.is_default or level.has_majority(self.copies))
+
+    def agreed(self, level: Level) -> Level:
+        """Returns the consistency level of a request that cannot merge, if its client has asked for `level`. It needs a
+        majority of all owners, unless availability was chosen (R23).
+        """
+        # hot path
+        if not level.sloppy or self.prefers_availability(level):
+            return level
+        return RAISED_DEFAULT if level.is_default else RAISED_QUORUM
 
     def conditional(self, level: Level) -> Level:
         """Returns the consistency level at which a conditional command, such as SET NX, runs if its client has asked for

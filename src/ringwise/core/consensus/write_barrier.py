@@ -8,7 +8,8 @@ ended, an old stamp does both. But a write may have ended out of its sight: in a
 
 and the update gets the stamp t. The barrier travels beside the lease, and all steps of a turn share it.
 
-A client at `strong` gets no barrier, because reads could miss the SET of a silent owner until the leaseholder has repeated it.
+At `strong`, a read must not miss a SET until the leaseholder has repeated it. So an update with a barrier is agreed there, and
+keeps its old stamp if an owner stays silent.
 """
 
 from __future__ import annotations
@@ -26,6 +27,11 @@ from ringwise.core.peers.messages import BarrierReply, BarrierRequest, NodeId, e
 from ringwise.core.replication.writes.batch import WriteRequest
 
 ROOM = 1024  # stamps above t, for the further writes of the steps that share a lease
+
+
+def is_strict(level: Level) -> bool:
+    """Returns whether the client has asked for a level at which reads never go back, in any data centre."""
+    return level.repair and not level.is_raised and level.read_scope != LOCAL
 
 
 @dataclass(eq=False, slots=True)
@@ -74,21 +80,24 @@ class WriteBarriers(NodeProtocol):
         self._turn.on(turn_end.BARRIER_REQUESTS, self.send)
         self._turn.on(turn_end.BARRIER_REPLIES, self.answer)
 
-    def join(self, slot: int, level: Level, bucket: Bucket) -> WriteBarrier | None:
-        """Adds the slot to this turn's write barrier, and returns that barrier.
-
-        Returns None if an update at this consistency level needs no barrier. A bucket whose keys form a single group never
-        needs one, because even its SETs take the lease.
+    def is_needed(self, level: Level, bucket: Bucket) -> bool:
+        """Returns whether updates at this level have a barrier while barriers are on. Those of a grouped bucket have none,
+        because even its SETs take the lease.
         """
+        if self._topology.spans_datacenters:
+            return not bucket.grouped and (level.read_scope == LOCAL or level.is_default)
+        return not bucket.grouped and (level.sloppy or level.repair)
+
+    def join(self, slot: int, level: Level, bucket: Bucket) -> WriteBarrier | None:
+        """Adds the slot to this turn's write barrier, and returns that barrier, or None if the update needs none."""
         topology = self._topology
-        is_needed = level.read_scope == LOCAL if topology.spans_datacenters else level.sloppy or level.is_raised
-        if bucket.grouped or not is_needed:
+        if not self.is_needed(level, bucket):
             return None
         if self.open is None:
             self.open = WriteBarrier(topology.epoch, self._now.now_ms)
             self._turn.asked |= turn_end.BARRIER_REQUESTS
         self.open.slots.add(slot)
-        replicas = topology.in_scope(topology.owner_set[slot], level.read_scope)
+        replicas = topology.in_scope(topology.owner_set[slot], LOCAL if level.is_default else level.read_scope)
         self.open.missing.update(self._peers.up(replicas.serving))
         return self.open
 

@@ -50,7 +50,9 @@ class WriteSet:
         reads = self._reads
         rows = []
         for key in paced_if_many(used):
-            after = self._keys.with_tombstone(reads.working_copies[key.key])
+            after = self._keys.with_tombstone(working_copy := reads.working_copies[key.key])
+            if len(used) > 1:  # R11: a SET that arrives meanwhile may follow a write that has come after this step.
+                key.floor = max(key.floor, working_copy.blind_stamp)
             self._afters.append((key, after))
             if after is key.record:
                 continue

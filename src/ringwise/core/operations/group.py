@@ -97,6 +97,7 @@ class WorkingCopies:
         # hot path
         working_copy = self.open(key, changes)
         working_copy.is_unbounded = True
+        working_copy.uses += 1
         if key not in (uses := self._uses[-1]):
             uses[key] = working_copy, working_copy.whole()
         elif working_copy.sum is not None and not (
@@ -155,6 +156,7 @@ class _Attempt(_OneWorkingCopy):
 
     def working_copy(self, key: bytes, changes: bool = False) -> WorkingCopy:
         working_copy = self.open(key, changes)
+        working_copy.uses += 1
         if changes and working_copy.sum is not None:
             self._has_added = True
         else:

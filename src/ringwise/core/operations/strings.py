@@ -31,8 +31,7 @@ def delete(working_copy: WorkingCopy) -> bool:
     may still wait on a fallback node, or in another data centre (V5).
     """
     if exists := working_copy.exists():
-        # R11: by itself it counts by its time, because its reply is the same after a SET that it has not seen.
-        working_copy.delete(working_copy.stamp if working_copy.is_unbounded else 0)
+        working_copy.delete()
     else:
         working_copy.write(tombstone_of_absent(working_copy.record, working_copy.wall_ms))
     return exists
@@ -64,6 +63,15 @@ def set_(
         working_copy.whole(), value, working_copy.stamp or working_copy.clock.issue(), expiry_ms
     )
     return old.value if old else None
+
+
+def overwrite(working_copy: WorkingCopy, value: bytes, expiry_ms: int = 0) -> None:
+    """Sets the key to a string, for a command that has not read the key."""
+    # hot path
+    expiry_ms = expiry_ms or working_copy.default_expiry_ms
+    working_copy.record = working_copy.dots.put(
+        working_copy.whole(), value, working_copy.stamp_to_overwrite(), expiry_ms
+    )
 
 
 def write_arguments(write: Write) -> tuple[bytes, bytes, int, int]:

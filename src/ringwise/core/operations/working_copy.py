@@ -53,6 +53,8 @@ class WorkingCopy(Struct, eq=False):
     # The stamp of its writes, unless the record has a greater one, or 0 for the clock's. A SET that the step has not seen
     # counts as later (R11).
     stamp: int = 0
+    uses: int = 0  # how often the commands of a transaction or a script have read or changed it
+    blind_stamp: int = 0  # the stamp of a write that has not depended on the record
     is_unbounded: bool = False  # a script or transaction has run on it, so the size of the change has to be checked
     sum: Sum | None = None  # the pending changes that are not in the record yet
     is_linearizable: bool = False  # its step is linearizable (R7)
@@ -127,12 +129,20 @@ class WorkingCopy(Struct, eq=False):
         """
         self._record = self.dots.write(self.record, write, self.stamp or self.clock.issue())
 
-    def delete(self, stamp: int) -> None:
-        """Replaces all versions by a tombstone, for a DEL of a key that exists. `stamp` is the tombstone's timestamp. If it
-        is 0, this node's clock gives the timestamp.
+    def stamp_to_overwrite(self) -> int:
+        """Returns the stamp of a write that replaces any value. If the step has not used the key before, that is the clock's:
+        the step would have done the same after a SET that it has not seen (R11).
         """
         # hot path
-        stamp = stamp or self.clock.issue()
+        if self.uses > 1:
+            return self.stamp or self.clock.issue()
+        self.blind_stamp = stamp = self.clock.issue()
+        return stamp
+
+    def delete(self) -> None:
+        """Replaces all versions by a tombstone, for a DEL of a key that exists."""
+        # hot path
+        stamp = self.stamp_to_overwrite()
         self._record = self.dots.replace_one(self.whole(), "", DELETES_EARLIER, None, stamp, 0, 0, True)
 
     def write_each(

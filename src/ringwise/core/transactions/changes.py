@@ -109,8 +109,9 @@ class UsedSet:
             )
             if after is not record and keeps_changes:
                 row = sent_row(slot, row_key, record, after)
+                floor = max(working_copy.stamp, working_copy.blind_stamp)
                 group.changes.append(
-                    Change(self._writer, slot, row_key, bucket, self._level, record, after, working_copy.stamp, row)
+                    Change(self._writer, slot, row_key, bucket, self._level, record, after, floor, row)
                 )
                 self.to_lock[name] = group
         for name, group in paced_if_many(groups.items()):

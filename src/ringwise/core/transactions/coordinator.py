@@ -22,7 +22,7 @@ from msgspec import msgpack, structs
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.consensus.intents import Intent, Placement
-from ringwise.core.consistency import EACH, MAJORITY, STRONG, Level, covering
+from ringwise.core.consistency import EACH, MAJORITY, Level, with_majority
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.errors import (
     WHOLE_OR_NOT,
@@ -90,6 +90,7 @@ class Lessons:
     voters: dict[NodeId, int] = field(default_factory=dict)
     lead_ms: int = 0
     needs_checksums: bool = False
+    is_impatient: bool = False  # It turns to another leaseholder as soon as one is quiet.
 
 
 class Transactions(NodeProtocol):
@@ -123,7 +124,7 @@ class Transactions(NodeProtocol):
             wait(lambda then: self._forming.wait(then, Then(then, then), 0))
         self._topology.check_member(self._peers.me)
         bucket.check()
-        level = covering((level, STRONG), len(self._topology.owners[bucket.slots[0]]), self._topology.spans_datacenters)
+        level = with_majority(level, bucket.copies, self._topology.spans_datacenters)
         return Attempt(self._shared, self, bucket, level, lessons)
 
     def listing(self, bucket: Bucket, pattern: bytes) -> Listing:
@@ -163,7 +164,7 @@ class Attempt:
         self._lessons = lessons
         self._me = shared.peers.me
         self.name = self._decision = transactions.new_name()
-        self._contacts = Contacts(shared, transactions.requests, self.name)
+        self._contacts = Contacts(shared, transactions.requests, self.name, lessons.is_impatient)
         self._prepared: Reports = {}
 
     # -- the run

@@ -46,11 +46,13 @@ class OwnCopies(WorkingCopies):
         self._repairs_all = terms.repairs
         self.rows: dict[bytes, tuple[int, bytes, bytes]] = {}  # Each key has its slot, its row key and its record.
         self.working_copies: dict[bytes, WorkingCopy] = {}
-        self.flags_all = level_named(terms.level).linearizable  # The changed keys become linearizable.
+        level = level_named(terms.level)
+        self.flags_all = level.linearizable  # The changed keys become linearizable.
         self.flags_some = False
         self._to_flag = {*terms.keys_to_flag}
         self.inquiries = keys.inquiries
-        self._lag = stamp_at(shared.config.update_lag_ms)
+        self.needs_barrier = keys.write_barriers.is_on and keys.write_barriers.is_needed(level, bucket)
+        self._lag = 0 if self.needs_barrier else stamp_at(shared.config.update_lag_ms)
 
     def fetch(self, keys: Iterable[bytes], bytes_max: float = inf) -> None:
         """Reads this node's records of these keys into `rows`. Records that are not in memory are loaded from the disk in
@@ -115,13 +117,16 @@ class OwnCopies(WorkingCopies):
         """
         # hot path
         working_copy = self.open(key, changes)
-        return working_copy if working_copy.sum is None else super().working_copy(key, changes)
+        if working_copy.sum is not None:
+            return super().working_copy(key, changes)
+        working_copy.uses += 1
+        return working_copy
 
     def _new_working_copy(self, key: bytes) -> WorkingCopy:
         """Returns a new working copy of the key, and loads the key's record if necessary.
 
         Unless the key is linearizable, the writes to the copy get a timestamp that is slightly in the past. So a concurrent
-        plain SET counts as later than these writes (R11).
+        plain SET counts as later than these writes. A write barrier has the same effect without that lag (R11).
         """
         # hot path
         if key not in self.rows:

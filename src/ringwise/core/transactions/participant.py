@@ -25,6 +25,7 @@ from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import CHECKSUM, encoded, size_of
 from ringwise.core.errors import Busy, Failure
 from ringwise.core.events.publisher import Announcement, KeyEvents
+from ringwise.core.fibers import wait
 from ringwise.core.operations.group import Aborted, WorkingCopies
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.sink import NULL_SINK, Then
@@ -218,6 +219,8 @@ class Participant:
             self._is_locked = True
             to_lock = [*used.to_lock.values()]
             self.has_changes = self._admit([each.changes[0] for each in to_lock if each.changes])
+            if self.has_changes and self.copies.needs_barrier:
+                self._pass_barrier({each.sent.slot for each in to_lock})
             is_decider = self.has_changes and order.decides
             if is_decider and can_decide(self._tools, voting, self.bucket.slot_of(order.decision)):
                 self._decision = Decision(self._tools, voting, self._writer, self.bucket, order.decision)
@@ -237,6 +240,17 @@ class Participant:
             report.checksums = {each.row_key: bytes(each.after[CHECKSUM]) for each in changes}
         if report.is_checked and not (voting.frames or self._placing or self._announcement):
             self.end(is_settled=True)
+
+    def _pass_barrier(self, slots: set[int]) -> None:
+        """Waits until this node has the earlier SETs of the other owners of these slots, so that the comparison of the
+        records finds them (R11).
+        """
+        join = self._tools.keys.write_barriers.join
+        level = level_named(self.terms.level)
+        barriers = dict.fromkeys(join(slot, level, self.bucket) for slot in paced_if_many(sorted(slots)))
+        for barrier in filter(None, barriers):
+            if not barrier.is_over:
+                wait(barrier.waiting.append)
 
     def _admit(self, changes: list[Change]) -> bool:
         """Checks that these changes could be written now, and returns whether there are any. Raises a Failure if this node

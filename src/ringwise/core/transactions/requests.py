@@ -100,7 +100,10 @@ class Contacts:
     Each node keeps its state under a lease. This object renews the leases until the caller calls `end`.
     """
 
-    def __init__(self, shared: SharedState, requests: ParticipantRequests, name: bytes) -> None:
+    def __init__(
+        self, shared: SharedState, requests: ParticipantRequests, name: bytes, is_impatient: bool = False
+    ) -> None:
+        self._is_impatient = is_impatient  # A quiet node counts as lost.
         self._shared = shared
         self._peers = shared.peers
         self._requests = requests
@@ -147,7 +150,7 @@ class Contacts:
             for node in sorted(self.nodes - self.given_up):
                 self.tell(node, ALIVE)
         for asked in [*self._unanswered]:
-            if not self._peers.is_up(asked.node):
+            if not self._peers.is_up(asked.node) or (self._is_impatient and asked.node in self._peers.quiet):
                 asked.lost(asked.node)
         return self._alive_ms + renewal_ms
 

@@ -22,7 +22,7 @@ from ringwise.core.consensus.leased_key import SECOND_READ, LeasedKey
 from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consensus.proposer import Proposers
 from ringwise.core.consensus.short_cut import ShortCut, needs_fiber
-from ringwise.core.consensus.write_barrier import WriteBarrier
+from ringwise.core.consensus.write_barrier import WriteBarrier, is_strict
 from ringwise.core.consistency import Level
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging import versions
@@ -113,7 +113,8 @@ class Attempt(Struct, LeasedKey, eq=False):
             barrier.waiting.append(partial(self._pass_barrier, barrier))
 
     def _pass_barrier(self, barrier: WriteBarrier) -> None:
-        self._lease.note_barrier(barrier.stamp)
+        if not is_strict(self.level) or barrier.missing.isdisjoint(self._means.shared.topology.serving[self.slot]):
+            self._lease.note_barrier(barrier.stamp)
         self._take_route()
 
     def _take_route(self) -> None:

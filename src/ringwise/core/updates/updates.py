@@ -16,6 +16,7 @@ from ringwise.core.cluster.ring import HASHTAG
 from ringwise.core.consensus.key_queue import Waiting
 from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consensus.proposer import Resolve
+from ringwise.core.consensus.write_barrier import is_strict
 from ringwise.core.consistency import Level
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Busy, Overloaded
@@ -85,6 +86,9 @@ class Updates(NodeProtocol):
         if self._forming.holds_writes:
             self._forming.wait(partial(self.run, key, step, level, sink, index, bucket), sink, index)
             return
+        decides = step.decides
+        if decides and level.sloppy and step.needs_majority:
+            level = bucket.agreed(level)
         slot = bucket.slot_of(key)
         row_key = bucket.heads[len(key)] + key
         name = key
@@ -114,10 +118,11 @@ class Updates(NodeProtocol):
             again = partial(self.run, key, step, level, sink, index, bucket, arrived_ms)
             self._loader.load(slot, row_key, again, partial(sink.failed, index))
         else:
-            barrier = (
-                self._write_barriers.join(slot, level, bucket) if self._write_barriers.is_on and not is_synced else None
-            )
-            waiting = Waiting(key, step, level, sink, index, arrived_ms, barrier, step.decides, level)
+            barrier = None
+            if self._write_barriers.is_on and not (is_synced or step.name in PASS_LOCKS):
+                barrier = self._write_barriers.join(slot, level, bucket)
+                decides |= barrier is not None and is_strict(level)
+            waiting = Waiting(key, step, level, sink, index, arrived_ms, barrier, decides, level)
             if is_synced:
                 self._terms.make_linearizable(waiting, bucket)
             elif (

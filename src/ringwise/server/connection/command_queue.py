@@ -7,9 +7,9 @@ from typing import NamedTuple
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.server.errors import CommandError
 from ringwise.server.node_interface import Node
-from ringwise.wire.resp import ARGUMENT_OVERHEAD_BYTES, DEFAULT_LIMITS, Request
+from ringwise.wire.resp import ARGUMENT_OVERHEAD_BYTES, Request
 
-BYTES_MAX = DEFAULT_LIMITS.request_bytes_max  # A queue may take as much memory as one request.
+BYTES_MAX = 160 * 1024 * 1024  # It leaves room for 128 MiB of keys and values in 100,000 commands.
 
 
 class Watch(NamedTuple):

@@ -24,6 +24,7 @@ from ringwise.core.errors import (
     WHOLE_OR_NOT,
     Abandoned,
     Busy,
+    Cause,
     Failure,
     OverLimit,
     QuorumNotReached,
@@ -37,13 +38,14 @@ from ringwise.core.transactions.batches import SIZE_MAX, StepBatch
 from ringwise.core.transactions.coordinator import Attempt, Lessons
 from ringwise.core.transactions.listings import Listing
 from ringwise.core.transactions.locking import LockSet
-from ringwise.core.transactions.orders import ABORTED, REPLIES_BYTES_MAX, Conflict, Expired
+from ringwise.core.transactions.orders import ABORTED, Conflict, Expired
 from ringwise.server.connection.tracker import OWN_WRITES_MAX
 from ringwise.server.errors import is_refusal
 from ringwise.server.execute.across_view import AcrossView, planned
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.group_step import Discarded, Result, TooLong
 from ringwise.server.execute.lines import Lines
+from ringwise.server.execute.long_replies import REPLY_BYTES_MAX
 from ringwise.server.execute.participant_commands import NO_TASK
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.publishing import AT_ONCE, StepMutexes
@@ -109,7 +111,8 @@ class _Member:
             return
         keys = command.keys_of(line)
         possible = [key for key in paced_if_many(keys) if can_be(self.view, key)]
-        self.to_copy += possible
+        if not getattr(command.handler, "sets_all", False):
+            self.to_copy += possible
         self.named.update(dict.fromkeys(possible))
         if command.is_script:
             self.scripts.append(line)
@@ -173,7 +176,7 @@ def run_across(view: PlanView, step: Lines) -> Result:
     names = [bucket.row_key(bucket.group_of(key)) for key in islice(member.written, LINES_SEEN_MAX)]
     step.has_keys_to_flag = bool(member.keys_to_flag)
     # A linearizable flag must not apply to another's write.
-    terms = step.level.name, bool(member.scripts), frozenset(member.keys_to_flag)
+    terms = step.level.name, bool(member.scripts), frozenset(member.keys_to_flag), step.snapshot and step.writes
     kind, likeness = (terms, member.likeness) if may_share else (None, None)
     while True:
         batch = batches.enter(member, size, kind, names, likeness)
@@ -205,7 +208,9 @@ class _Transaction:
         first = self._members[0]
         self._view = first.view
         self._node = first.view.node
-        self._lessons = Lessons(LockSet(), needs_checksums=first.skips_own)
+        self._lessons = Lessons(
+            LockSet(), needs_checksums=first.skips_own, is_impatient=first.step.snapshot is not None
+        )
         self._plan_members()
         self._lessons.locks.groups = {} if batch.is_loose else self._contended_groups()
         self._listings: dict[bytes, Listing | None] = {}  # by pattern; None until the scan is done
@@ -295,6 +300,8 @@ class _Transaction:
         if self._batch.is_loose and not isinstance(failure, Rerun):
             return False
         if len(self._members) > 1 and failed_before >= ATTEMPTS_AT_ONCE:
+            return False
+        if self._lessons.is_impatient and (failure.code == QuorumNotReached.code or failure.cause == Cause.UNDECIDED):
             return False
         if failure.code == QuorumNotReached.code:
             return self._node.peers.has_just_lost_link
@@ -410,10 +417,16 @@ class _Transaction:
         view.task = member.task
         view.on_cluster_port = member.view.call.client.profile.on_cluster_port
         view.may_flag = member.may_flag
+        view.keep = None
+        if (snapshot := member.step.snapshot) is not None:
+            snapshot.long_reply = None
+            view.keep = snapshot.keep
         try:
             result = view.run_lines(member.lines, member.step.watched, member.view.protocol)
         except OverLimit as limit:
             raise member.refusal(limit) from None
+        if snapshot is not None:
+            snapshot.records = view.last_read
         for line in member.scripts[:LINES_SEEN_MAX]:
             keys = () if self._listings else view.table.keys_of(line)  # a scan comes before any lock
             if keys and not written and self._node.scripts.has_crossed(line[1]):
@@ -447,8 +460,8 @@ class _Transaction:
                 check_limits(result.replies)
             except OverLimit as limit:
                 raise member.refusal(limit) from None
-            if sum(map(len, result.replies)) > REPLIES_BYTES_MAX:
-                raise TooLong
+            if sum(map(len, result.replies)) > REPLY_BYTES_MAX:
+                raise TooLong(REPLY_BYTES_MAX)
 
     # -- listings
 

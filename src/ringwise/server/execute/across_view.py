@@ -26,7 +26,7 @@ from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import paced, paced_if_many
 from ringwise.core.transactions.coordinator import Attempt
 from ringwise.core.transactions.listings import Listing
-from ringwise.core.transactions.orders import FINGERPRINT, LINE_2, LINE_3, OPERATION, REPLIES_BYTES_MAX, Item
+from ringwise.core.transactions.orders import FINGERPRINT, LINE_2, LINE_3, OPERATION, Item
 from ringwise.server.commands.key_events import kinds_of_changes
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
@@ -35,6 +35,7 @@ from ringwise.server.execute.function import Function
 from ringwise.server.execute.group_step import GroupView, Result, TooLong
 from ringwise.server.execute.groups import is_one_group
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, reply_to
+from ringwise.server.execute.long_replies import REPLY_BYTES_MAX
 from ringwise.server.execute.participant_commands import NO_TASK, ItemView
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.used_groups import Rerun, Use, UsedGroups, value_in
@@ -106,7 +107,7 @@ class AcrossView(GroupView, kw_only=True):
         """
         # hot path
         result = Result(self._fingerprints(watched) if watched else {}, [], [])
-        room = REPLIES_BYTES_MAX
+        room = REPLY_BYTES_MAX
         replies = result.replies
         used = self.used
         check = self.node.slices.check
@@ -120,10 +121,10 @@ class AcrossView(GroupView, kw_only=True):
             elif isinstance(place := used.place_of(keys, writes), ItemView):
                 replies.append(place.run(function, line, protocol))
             else:
-                used.send_later(place, _as_item(line, protocol), replies)
+                _or_abort(used.send_later, place, _as_item(line, protocol), replies)
             result.later.append(self.later)
             if (room := room - len(replies[-1])) < 0:
-                raise TooLong
+                raise TooLong(REPLY_BYTES_MAX)
         return result
 
     def _run_wide(self, function: Function | None, line: Request, protocol: int) -> bytes:
@@ -232,6 +233,11 @@ class AcrossView(GroupView, kw_only=True):
         ]
         known.update(_or_abort(self.used.read, wanted, is_whole))
 
+    @property
+    def last_read(self) -> dict[bytes, bytes]:
+        """Returns the records, or outlines, that the last command on several groups has read."""
+        return self._records
+
     def read(self, key: bytes) -> bytes:
         if key not in self._records:
             self.fetch_outlines([key])
@@ -247,15 +253,19 @@ class AcrossView(GroupView, kw_only=True):
         """Applies an operation of core/operations to several keys, at their participants, and returns its result for each.
         Each tuple of `given` has a key and then the operation's arguments.
         """
+        replies = self.run_items(self._items_of(operation, given), operation is not place_staged)
+        return [msgpack.decode(value_in(each)) for each in paced_if_many(replies)]
+
+    def _items_of(self, operation: Callable[..., object], given: Sequence[tuple[Any, ...]]) -> list[Use]:
         if OPERATIONS.get(name := name_of(operation)) is not operation:
             raise OutOfReach(self.bucket)
-        items = []
+        items: list[Use] = []
         kinds = kinds_of_changes(self.arguments)
         for key, *arguments in paced_if_many(given):
             self._records.pop(key, None)
             words = [int(each) if type(each) is bool else each for each in arguments]
             items.append(([key], (OPERATION, (key, name.encode(), kinds.get(key, "").encode(), *words)), True))
-        return [msgpack.decode(value_in(each)) for each in self.run_items(items, name != name_of(place_staged))]
+        return items
 
     def apply[**P, T](
         self, key: bytes, operation: Callable[Concatenate[WorkingCopy, P], T], /, *given: P.args, **named: P.kwargs
@@ -288,7 +298,9 @@ class AcrossView(GroupView, kw_only=True):
         return sum(self._operate(strings.delete, [(key,) for key in keys]))
 
     def put(self, values: Mapping[bytes, bytes], expiry_ms: int = 0) -> Value:
-        self._operate(strings.set_, [(key, value, expiry_ms) for key, value in values.items()])
+        self.pending_bytes += sum(map(len, self.arguments))
+        items = self._items_of(strings.set_, [(key, value, expiry_ms) for key, value in values.items()])
+        _or_abort(self.used.run_unheard, items)
         return DONE
 
 

@@ -93,7 +93,9 @@ def result_of(outcome: bytes) -> Result:
 
 class TooLong(Refused):
     code = "EXECABORT"
-    text = f"Transaction discarded because its replies and messages have more than {REPLIES_BYTES_MAX} bytes"
+
+    def __init__(self, bytes_max: int = REPLIES_BYTES_MAX) -> None:
+        super().__init__(f"Transaction discarded because its replies and messages have more than {bytes_max} bytes")
 
 
 class Discarded(Refused):
@@ -260,18 +262,27 @@ class GroupStep(WideStep):
     def decides(self) -> bool:
         """Returns whether the owners have to agree on this step by Paxos (R12). They have to if it may write and has several
         keys, a watched key, a script or a deciding command.
-
-        If there are very many lines, they are not parsed, and any command that may decide counts.
         """
         # hot path
         task = self.task
-        lines = self.task.lines
         if task.only_reads or task.watched or task.is_several:
-            return bool(lines) and not task.only_reads
+            return bool(task.lines) and not task.only_reads
+        return self._has_deciding_line(counts_scripts=True)
+
+    @property
+    def needs_majority(self) -> bool:
+        """Returns whether the step has a deciding command. A transaction or a script comes with its level raised."""
+        return self._has_deciding_line(counts_scripts=False)
+
+    def _has_deciding_line(self, counts_scripts: bool) -> bool:
+        """Returns whether a line decides. Very many lines are not parsed, and any command that may decide counts."""
+        # hot path
+        task = self.task
+        lines = task.lines
         is_long = len(lines) > PARSED_LINES_MAX
         for line in {line[0]: line for line in lines}.values() if is_long else lines:
             command = self._table.find(line[0])
-            if command is not None and command.is_script and not command.only_reads:
+            if counts_scripts and command is not None and command.is_script and not command.only_reads:
                 return True
             if command is None or not isinstance(function := command.handler, Function) or not function.may_decide:
                 continue

@@ -56,6 +56,13 @@ def has_majority(level: Level) -> bool:
     return level.read_scope != LOCAL and level.write_scope != LOCAL and 1 not in (level.r, level.w)
 
 
+def wants_one_moment(bucket: Bucket, level: Level) -> bool:
+    """Returns whether a command that reads or deletes several keys tries to be one transaction (R23). It does not if that would
+    take it to another data centre by default.
+    """
+    return not (level.is_default or bucket.prefers_availability(level))
+
+
 def moves_across(call: Call) -> bool:
     """Returns whether a command that moves data between groups, such as RENAME, should run as one transaction rather than as
     several steps. That needs a level with a majority, a bucket whose conditions are agreed, and a client that `may_cross`.

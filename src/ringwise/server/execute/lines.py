@@ -8,7 +8,19 @@ from msgspec import Struct
 
 from ringwise.core.consistency import Level
 from ringwise.server.execute.group_step import NO_MUTEX, Result
+from ringwise.wire.replies import Pieces
 from ringwise.wire.resp import Request
+
+
+class Snapshot(Struct, eq=False):
+    """What one command on several groups has found, beside its reply."""
+
+    records: dict[bytes, bytes] = {}
+    long_reply: Pieces | None = None  # It takes the place of the reply.
+
+    def keep(self, reply: Pieces) -> bytes:
+        self.long_reply = reply
+        return b""
 
 
 class Lines(Struct, eq=False):
@@ -22,6 +34,7 @@ class Lines(Struct, eq=False):
     may_cross: bool = False
     crosses: bool = False  # they are known to use several groups
     copies: bool = False  # the one line may move a collection of any size across groups
+    snapshot: Snapshot | None = None  # The one line can also go key by key, so it waits for no majority (R23).
     script_may_write: bool = False
     has_keys_to_flag: bool = False  # A step across groups has found that they may make keys linearizable (V10).
     watched: dict[bytes, bytes] = {}

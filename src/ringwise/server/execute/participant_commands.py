@@ -14,8 +14,9 @@ from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.outline import outline
 from ringwise.core.data.record import encoded, size_of
 from ringwise.core.errors import Failure, OverLimit, Refused
+from ringwise.core.operations import strings
 from ringwise.core.operations.group import WorkingCopies
-from ringwise.core.operations.table import OPERATIONS, REPLYING
+from ringwise.core.operations.table import OPERATIONS, REPLYING, name_of
 from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import beside_the_loop
 from ringwise.core.transactions.orders import (
@@ -41,6 +42,7 @@ from ringwise.server.node_interface import Node
 from ringwise.wire.replies import error
 
 NO_TASK = Task(b"", True, 2, 0, [], {}, False)  # so no command is by itself, and stages a copy (V11)
+_BLIND: dict[str, Callable[..., object]] = {name_of(strings.set_): strings.overwrite}  # Only `AcrossView.put` sends it.
 
 
 class ItemView(GroupView):
@@ -119,7 +121,8 @@ def _operate(view: GroupView, key: bytes, name: str, kind: str, arguments: tuple
     in msgpack; that is nil unless the result is a number or serves as a reply.
     """
     view.arguments = []
-    run = partial(view.apply, key, OPERATIONS[name], *arguments)
+    operation = _BLIND.get(name) or OPERATIONS[name]
+    run = partial(view.apply, key, operation, *arguments)
     result = announce_operation(view.announcement, view, key, kind, run) if view.announcement and kind else run()
     return msgpack.encode(result if name in REPLYING or isinstance(result, int) else None)
 

@@ -10,6 +10,7 @@ If the keys of a read or a plan are in one group, all of it is one step on that 
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -32,13 +33,20 @@ from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import Function, When, never
 from ringwise.server.execute.gather import Gather, Outlines, OwnOrOutlines
 from ringwise.server.execute.group_read import read_as_step, reads_here
-from ringwise.server.execute.groups import is_one_group, keys_of, keys_of_step, may_cross, moves_across
+from ringwise.server.execute.groups import (
+    is_one_group,
+    keys_of,
+    keys_of_step,
+    may_cross,
+    moves_across,
+    wants_one_moment,
+)
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX, KeyStep
 from ringwise.server.execute.lines import Lines
 from ringwise.server.execute.long_replies import LongReply
 from ringwise.server.execute.plan import ANSWERED, READS_AT_ONCE, PlanView, after_writes, whole_members_max
 from ringwise.server.execute.queries import ask_owner
-from ringwise.server.execute.steps import as_one_step, run_step
+from ringwise.server.execute.steps import as_one_step, at_one_moment, run_step
 from ringwise.server.execute.view import NO_RECORDS, Names, View
 from ringwise.wire.replies import Encoded, Pieces, Value, encode
 from ringwise.wire.resp import Request
@@ -74,14 +82,34 @@ class ReadFunction(Function):
     def __call__(self, call: Call) -> None:
         view = PlanView.of(call)
         values = self.parse(view)
-        is_snapshot = self.outlines and view.bucket.rules.atomic and _is_across(call)
-        if is_snapshot:
-            view.start(_across)
+        if self.outlines and view.bucket.rules.atomic and _is_across(call):
+            view.start(across)
+        elif call.command.keys[1] != 1 and _reads_at_one_moment(call):
+            view.start(_read_snapshot, self, values, self._kind)
         else:
             view.start(_read, self, values, self._kind)
 
     def reads_first(self, values: Sequence[Any]) -> bool:
         return True
+
+
+def _reads_at_one_moment(call: Call) -> bool:
+    """Returns whether a read has several keys that only a transaction can show at one moment, and should try that. A bucket that
+    merges or caches what is read gets its reads key by key.
+    """
+    bucket = call.node.bucket
+    if bucket.merge or bucket.rules.cache_ms or not wants_one_moment(bucket, call.level):
+        return False
+    return len(keys_of(call)) > 1 and not keys_of_step(call)
+
+
+def _read_snapshot(view: PlanView, function: Function, values: Sequence[Any], kind: type[Gather]) -> Value:
+    if (found := at_one_moment(view)) is None:
+        return _read(view, function, values, kind)
+    reply, records = found
+    view.records = defaultdict(bytes, records)
+    _count_hits(view, view.call.command.keys_of(view.arguments), reply)
+    return _send(view.call, reply)
 
 
 def _read(view: PlanView, function: Function, values: Sequence[Any], kind: type[Gather] = Gather) -> Value:
@@ -123,14 +151,20 @@ def _read(view: PlanView, function: Function, values: Sequence[Any], kind: type[
             cache.answered = shared
             cache.question = question
             cache.reply = encoded
+    _count_hits(view, keys, encoded)
+    return _send(call, encoded)
+
+
+def _count_hits(view: PlanView, keys: Sequence[bytes], reply: bytes | Pieces) -> None:
+    # hot path
+    call = view.call
     for number, key in enumerate(keys if call.command.only_reads else (), 1):
         if not number % READS_AT_ONCE:
             view.pause()
-        if is_hit(view.read(key), encoded, _OF_ABSENT_KEYS, view.wall_ms):
-            clients.hits += 1
+        if is_hit(view.read(key), reply, _OF_ABSENT_KEYS, view.wall_ms):
+            call.client.clients.hits += 1
         else:
             _count_miss(view, key)
-    return _send(call, encoded)
 
 
 def _encoded_reply(view: PlanView, function: Function, values: Sequence[Any]) -> bytes | Pieces:
@@ -285,7 +319,10 @@ class PlanFunction(Function):
     stores: bool = False  # it reads its other keys, and then changes the first one
     copies: bool = False  # as a store does, it may make a large copy, during which other steps pass it (V11)
     crosses: bool = False  # on keys of different groups, it is a step across them (R17)
-    moves: bool = False  # like `crosses`, but it is several steps if its keys lack a majority
+    moves: bool = (
+        False  # like `crosses`, but where availability is chosen, it is several steps if its keys lack a majority
+    )
+    sets_all: bool = False  # it gives each of its keys a value
     waits_for: Callable[..., Wait | None] | None = None  # it blocks while it finds nothing (R14)
 
     def __post_init__(self) -> None:
@@ -309,9 +346,13 @@ class PlanFunction(Function):
             step = KeyStep(COMMANDS, call.arguments, view, self, values, self.decides(view, values), is_brief)
             call.begin_step(command.keys_of(call.arguments)[0], step, self.level_for(view, call.level, values), call)
             return
+        if self._is_transaction(view, values):
+            call.level = view.bucket.agreed(call.level)
+            view.start(self._as_transaction)
+            return
         may_run_across = self.crosses and may_cross(call.client)
         if (may_run_across or (view.bucket.rules.atomic and self.blind_if(*values))) and _is_across(call):
-            view.start(_across)
+            view.start(across)
         elif self.moves and not is_one_group(view.bucket, keys_of(call)) and moves_across(call):
             view.start(self._move_across, values)
         elif not (keys := keys_of_step(call)) or self.long_if(*values) or self.apart_if(view, *values):
@@ -321,19 +362,36 @@ class PlanFunction(Function):
         else:
             view.start(self._in_group, keys, values)
 
+    def _is_transaction(self, view: PlanView, values: Sequence[Any]) -> bool:
+        """Returns whether the command changes a key together with others, and so is one transaction or is refused (R23)."""
+        changes_several = self.moves or self.copies or self.sets_all or (self.stores and self.may_decide)
+        if not changes_several or view.bucket.prefers_availability(view.call.level):
+            return False
+        return len(keys_of(view.call)) > 1 and not self.apart_if(view, *values)
+
+    def _as_transaction(self, view: PlanView) -> Value:
+        if (keys := keys_of_step(view.call)) and (reply := self._as_one_step(view, keys)) is not None:
+            return reply
+        return across(view, self.copies or self.stores)
+
     def _in_group(self, view: PlanView, keys: list[bytes], values: Sequence[Any]) -> Value:
         if self.moves and self.copies and not (view.bucket.grouped or moves_across(view.call)):
             view.exclude(keys[0], lasts=True)  # a RENAME to another group is several steps then
+        reply = self._as_one_step(view, keys)
+        return self._apart(view, values) if reply is None else reply
+
+    def _as_one_step(self, view: PlanView, keys: list[bytes]) -> Value:
+        """Runs the command as one step on the group of its keys. Returns None if it cannot be one, and has not run."""
         if self.copies or self.stores:  # no later command of its connection on the group may pass it
             view.call.begin_update([*keys, view.bucket.group_of(keys[0])])
         reply = as_one_step(view, keys)
         if reply is None:
-            return self._apart(view, values)
+            return None
         return _send(view.call, reply) if reply[0] == _TICKET else Encoded(reply)
 
     def _move_across(self, view: PlanView, values: Sequence[Any]) -> Value:
         try:
-            return _across(view, self.copies)
+            return across(view, self.copies)
         except Failure as failure:
             if failure.code != QuorumNotReached.code and not isinstance(failure, OverLimit):
                 raise
@@ -373,7 +431,8 @@ def _is_across(call: Call) -> bool:
     return not is_one_group(call.node.bucket, keys_of(call))
 
 
-def _across(view: PlanView, copies: bool = False) -> Value:
+def across(view: PlanView, copies: bool = False) -> Value:
+    """Runs the view's command as a transaction across groups. With `copies`, it may store a result of any size (V11)."""
     result = run_step(view, Lines([view.arguments], (), view.call.level, True, crosses=True, copies=copies))
     return Encoded(result.replies[0])
 
@@ -386,8 +445,14 @@ class Deletion(PlanFunction):
     def __call__(self, call: Call) -> None:
         if len(call.arguments) == 2 and can_be(call, call.arguments[1]):
             call.begin_step(call.arguments[1], DELETE, call.level, call)
-        else:
+        elif call.node.bucket.rules.atomic or not wants_one_moment(call.node.bucket, call.level) or keys_of_step(call):
             super().__call__(call)
+        else:
+            PlanView.of(call).start(self._whole_or_key_by_key)
+
+    def _whole_or_key_by_key(self, view: PlanView) -> Value:
+        found = at_one_moment(view) if len(keys_of(view.call)) > 1 else None
+        return self.body(view, *self.parse(view)) if found is None else _send(view.call, found[0])
 
     def as_shared(self, view: View) -> Request | None:
         return view.arguments if len(view.arguments) == 2 else None

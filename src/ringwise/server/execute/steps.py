@@ -14,8 +14,9 @@ from functools import partial
 from itertools import chain
 
 from ringwise.core.consistency import QUORUM, RAISED_QUORUM, STRONG, Level, with_majority
-from ringwise.core.errors import Busy, Failure, QuorumNotReached
+from ringwise.core.errors import Abandoned, Busy, Failure, QuorumNotReached
 from ringwise.core.operations.group import NoStep
+from ringwise.core.transactions.orders import Conflict
 from ringwise.server.errors import is_refusal
 from ringwise.server.execute.across import run_across
 from ringwise.server.execute.group_read import NOT_READ
@@ -28,10 +29,12 @@ from ringwise.server.execute.group_step import (
     Task,
     result_of,
 )
-from ringwise.server.execute.lines import Lines
+from ringwise.server.execute.lines import Lines, Snapshot
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.publishing import channels_of, mutex_for, take_mutex
+from ringwise.server.execute.used_groups import GROUPS_MAX
 from ringwise.server.node_interface import Node
+from ringwise.wire.replies import Pieces
 
 NOT_ONE = Result({}, [], [])  # the lines are not one step, and have not run
 
@@ -64,6 +67,24 @@ def as_one_step(view: PlanView, keys: list[bytes]) -> bytes | None:
     level = view.call.level
     result = _on_group(view, Lines([view.arguments], keys, level, not view.call.command.only_reads, True), level)
     return None if result is NOT_ONE else result.replies[0]
+
+
+def at_one_moment(view: PlanView) -> tuple[bytes | Pieces, dict[bytes, bytes]] | None:
+    """Runs the view's command, which reads or deletes several keys, as one transaction (R23). Returns its reply, and the records
+    that it has read. Returns None if a key lacks its majority or a limit is exceeded, so that the command has to go key by key.
+    """
+    call = view.call
+    if len(view.arguments) > GROUPS_MAX + 1:
+        return None
+    snapshot = Snapshot()
+    step = Lines([view.arguments], (), call.level, not call.command.only_reads, crosses=True, snapshot=snapshot)
+    try:
+        (reply,) = run_across(view, step).replies
+    except Failure as failure:
+        if not is_refusal(failure) or isinstance(failure, Conflict | Abandoned):
+            raise
+        return None
+    return snapshot.long_reply or reply, snapshot.records
 
 
 def level_to_write(node: Node, key: bytes, level: Level) -> Level:

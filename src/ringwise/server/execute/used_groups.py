@@ -32,6 +32,7 @@ from ringwise.core.slices import beside_the_loop, paced_if_many
 from ringwise.core.transactions.coordinator import Attempt, Orders, Reports
 from ringwise.core.transactions.orders import (
     FETCH,
+    FINGERPRINT,
     OPERATION,
     OUTLINE,
     OVER_LIMIT,
@@ -47,7 +48,11 @@ from ringwise.server.errors import CommandError
 from ringwise.server.execute.participant_commands import ItemView
 from ringwise.server.execute.plan import PlanView
 
-GROUPS_MAX = 10_000
+GROUPS_MAX = 128 * 1024
+TOO_MANY_GROUPS = f"a script or a transaction may use {GROUPS_MAX} groups of keys; divide it"
+# Waiting items go to their leaseholders from this size on, so that no frame holds an event loop for long.
+UNSENT_BYTES_MAX = 1024 * 1024
+ITEM_BYTES = 1024  # Each item counts so much beside its words.
 RUN_TIMEOUTS = 60  # A run may take so many request timeouts.
 _PEEK = name_of(lists.list_peek).encode()  # Its reply has a position, which differs from run to run for a new element.
 
@@ -111,6 +116,10 @@ class UsedGroups:
         self.written: dict[bytes, None] = {}
         self._written_at: dict[NodeId, bytes] = {}
         self._distant: dict[bytes, _Distant] = {}
+        self._due: dict[bytes, _Distant] = {}  # those with items that have not run on copies
+        self._due_bytes = 0
+        self._read_on_copies: set[bytes] = set()  # Their leaseholders do not know that the run has read them.
+        self._unheard: list[bytes] = []  # the replies for which no command waits
         self.until_ms = view.node.now.now_ms + RUN_TIMEOUTS * view.node.config.request_timeout_ms
 
     def prefetch(self, keys: Collection[bytes], with_copies: bool = True) -> None:
@@ -153,12 +162,15 @@ class UsedGroups:
         elif name not in groups:
             groups[name] = False
         if len(groups) > GROUPS_MAX:
-            raise OverLimit(f"a script or a transaction may use {GROUPS_MAX} groups of keys; divide it")
+            raise OverLimit(TOO_MANY_GROUPS)
         if (own := self._attempt.participant_at(leaseholder)) is not None:
             return own.runner  # type: ignore[return-value]
         group = self._distant.get(name) or self._distant.setdefault(name, _Distant(name, leaseholder))
         for each in keys:
             group.keys[each] = None
+            if writes and each in self._read_on_copies:  # R11: the write does not count as blind.
+                self._read_on_copies.remove(each)
+                group.unsent.append(_Unsent((FINGERPRINT, (each,)), 0, [b""], 0))
         return group
 
     def run(self, uses: Sequence[Use], on_copies: bool = True) -> list[bytes]:
@@ -166,7 +178,7 @@ class UsedGroups:
         `on_copies`, an item for another node always runs at that node.
         """
         replies = list[bytes]()
-        due = dict[bytes, _Distant]()
+        has_unanswered = False
         self.prefetch([key for keys, _, _ in uses for key in keys], on_copies)
         for keys, item, writes in paced_if_many(uses):
             if isinstance(place := self.place_of(keys, writes), ItemView):
@@ -178,11 +190,23 @@ class UsedGroups:
                 replies.append(self._on_copies.reply_to(item))
             else:
                 self.send_later(place, item, replies)
-                due[place.name] = place
-        if due:
-            self._take_replies(due.values(), self._ask(self._orders(due.values())))
+                has_unanswered = True
+        if has_unanswered:
+            self._send_due()
         check_limits(replies)
         return replies
+
+    def run_unheard(self, uses: Sequence[Use]) -> None:
+        """Runs operations whose results nobody needs. Those for other nodes cost no round trip of their own."""
+        self.prefetch([keys[0] for keys, _, _ in uses], with_copies=False)
+        for use in paced_if_many(uses):
+            keys, item, writes = use
+            if isinstance(place := self.place_of(keys, writes), ItemView):
+                self._unheard.append(place.reply_to(item))
+            elif self._has_copies(place, keys):  # Later commands may need them.
+                self._unheard += self.run([use])
+            else:
+                self.send_later(place, item, self._unheard)
 
     def send_later(self, group: _Distant, item: Item, replies: list[bytes]) -> None:
         """Queues an item for the leaseholder of a group, and appends an empty placeholder to `replies`. The real reply
@@ -192,6 +216,16 @@ class UsedGroups:
         group.is_on_copies = False
         group.unsent.append(_Unsent(item, 0, replies, len(replies)))
         replies.append(b"")
+        self._due[group.name] = group
+        self._due_bytes += ITEM_BYTES + sum([len(word) for word in item[1] if type(word) is bytes])
+        if self._due_bytes > UNSENT_BYTES_MAX:
+            self._send_due()
+
+    def _send_due(self) -> None:
+        groups = self._due.values()
+        self._due = {}
+        self._due_bytes = 0
+        self._take_replies(groups, self._ask(self._orders(groups)))
 
     def _has_copies(self, group: _Distant, keys: Sequence[bytes]) -> bool:
         return group.is_on_copies and None not in map(self.copies.records.get, keys)
@@ -208,6 +242,7 @@ class UsedGroups:
                 found[key] = place.read(key)
             elif self._has_copies(place, [key]):
                 found[key] = self.copies.working_copy(key).record
+                self._read_on_copies.add(key)
             else:
                 asked.append(key)
         replies = self.run(
@@ -301,6 +336,9 @@ class UsedGroups:
         self._take_replies(
             groups, self._attempt.prepare(orders, self._written_at if keeps_changes else None, placement)
         )
+        check_limits(self._unheard if keeps_changes else ())
+        for reply in paced_if_many(self._unheard) if keeps_changes else ():
+            value_in(reply)
 
     # -- after the run
 

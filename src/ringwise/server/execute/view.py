@@ -214,7 +214,7 @@ class View(Struct, eq=False):
         thing that a command does.
         """
         for key, value in values.items():
-            self.apply(key, strings.set_, value, expiry_ms)
+            self.apply(key, strings.overwrite, value, expiry_ms)
         return DONE
 
 

@@ -149,6 +149,6 @@ _WITHOUT_KEYS: dict[str, Callable[[GroupView, Request], Value]] = {
     "spublish": _publish,
     "keys": _keys,
     "scan": _scan,
-    "dbsize": lambda view, _line: len(view.working_copies.keys()),
-    "randomkey": lambda view, _line: view.rng.choice(keys) if (keys := view.working_copies.keys()) else None,
+    "dbsize": lambda view, _line: len(view.listed(b"*")),
+    "randomkey": lambda view, _line: view.rng.choice(keys) if (keys := view.listed(b"*")) else None,
 }

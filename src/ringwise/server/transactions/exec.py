@@ -1,6 +1,7 @@
 """EXEC runs the commands of a MULTI as one transaction (one_step.py), and collects the replies.
 
-Where that is impossible or too dear, it runs them in pieces (pieces.py), each of which is a transaction if it can be.
+If that is impossible, it is refused (R23). Only where availability was chosen, or very many keys are deleted, does it run them in
+pieces (pieces.py), each of which is a transaction if it can be.
 
 Invariant: a MULTI is cut only while it is certain that nothing of it has taken effect, or ever will.
 """

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import chain, compress, count, islice
+from itertools import compress, count, islice
 from typing import TypeAlias
 
 from ringwise.core.consistency import Level, covering
@@ -30,19 +30,24 @@ from ringwise.server.execute.lines import Lines
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.publishing import channels_of, mutex_for, take_mutex
 from ringwise.server.execute.steps import NOT_ONE, level_to_write, run_step
-from ringwise.server.execute.used_groups import GROUPS_MAX
+from ringwise.server.execute.used_groups import GROUPS_MAX, TOO_MANY_GROUPS, TooSlow
 from ringwise.server.execute.view import View, view_of
 from ringwise.server.scripting.start import ScriptFunction
 from ringwise.server.transactions.pieces import ends_stage
-from ringwise.wire.replies import NULL, error, integer
-from ringwise.wire.resp import Request
+from ringwise.wire.replies import NULL, OK, error, integer
+from ringwise.wire.resp import DEFAULT_LIMITS, Request
 
 NOT_ONE_STEP = (
     "Transaction discarded because after WATCH it must be atomic: no SELECT or command on a whole bucket, "
     "no command with a CONTEXT but without IFCURRENT, and on the cluster port all keys with one {hashtag}"
 )
+NOT_WHOLE = "EXECABORT Transaction discarded because {}; send a plain pipeline, without MULTI"
+STEP_BYTES_MAX = DEFAULT_LIMITS.request_bytes_max  # The commands of a step on one group travel in one frame.
 UNTIMED_MAX = 8  # So many commands are added without checking the time slice.
 _TIME = [b"EVAL_RO", b"return redis.call('time')", b"0"]  # as a line that every owner can run in a step
+_AS_SCRIPT = [b"EVAL_RO", b"return redis.call(unpack(ARGV))", b"0"]  # the same for the command that follows
+_LISTINGS = frozenset(("keys", "scan", "dbsize", "randomkey"))
+_DELETIONS = frozenset(("del", "unlink"))
 
 Known: TypeAlias = Mapping[int, bytes | Callable[[], bytes]]  # the replies so far, by position
 
@@ -66,7 +71,6 @@ class OneStep:
         self._call = call
         self._watch = watch
         self._commands = commands
-        self._must_be_one = watch is not None or call.node.bucket.rules.atomic  # It is atomic at any level and size.
         self._may_cross = may_cross(call.client) if watch else is_all and not call.node.bucket.grouped
         self._keys = dict.fromkeys(watch.fingerprints if watch else ())
         self._on_keys: list[tuple[Function, Request]] = []  # all but scripts
@@ -82,7 +86,14 @@ class OneStep:
         self._loads = self._calls_what_it_loads = False
         self._loaded: dict[bytes, bytes] = {}  # These are the texts of SCRIPT LOAD, by their digests.
         self._gets: list[int] = []
+        self._bytes = 0
+        self._lists = False  # It has KEYS or its kin.
+        bucket = call.node.bucket
+        self._is_safe = is_all and not bucket.prefers_availability(call.level)  # R23
         self.is_whole = all(map(self._add, count(), commands))  # nothing keeps them from being one step so far
+        if is_all and self._levels:
+            self._is_safe = not all(map(bucket.prefers_availability, self._levels.values()))
+        self._must_be_one = self._is_safe or watch is not None or bucket.rules.atomic
         self._possible = [key for key in paced_if_many(self._keys) if can_be(call, key)]
         self._groups = len({*map(call.node.bucket.group_of, paced_if_many(self._possible))})
         on_keys = self._on_keys if self.is_whole else []
@@ -104,6 +115,12 @@ class OneStep:
         assert command is not None, "or it would not have been queued"
         function = command.handler if isinstance(command.handler, Function) else function_of(table, line)
         keys = command.keys_of(line)
+        if command.name in _LISTINGS and not client.node.bucket.prefers_availability(level):
+            self._lines[position] = [*_AS_SCRIPT, *line]
+            self._levels[level.code] = level
+            self._names.append(command.name)
+            self._has_script = self._lists = True
+            return True
         if function is None:
             return not keys and self._add_without_keys(command, position, line)
         if command.is_script and keys:  # it may name keys that it does not use. If it uses them, it is no step
@@ -118,6 +135,7 @@ class OneStep:
                 self._limit = failure
         else:
             self._on_keys += [] if command.is_script else [(function, line)]
+        self._bytes += sum(map(len, line))
         if command.name == "get":
             self._gets.append(position)
         self._calls_what_it_loads |= self._loads and command.is_script
@@ -155,6 +173,9 @@ class OneStep:
             self._lines[position] = _TIME
             self._has_script = True
             self._names.append(command.name)
+        elif command.name == "select" and line[1] == self._call.node.bucket.label.encode():
+            self._replies[position] = OK
+            return True
         elif command.name == "rw.consistency":
             with suppress(Failure):  # which will be its reply
                 self._level = level_in(self._call.client, line[1]) if len(line) == 2 else self._level
@@ -186,16 +207,18 @@ class OneStep:
         self._check()
         if watch is None and (not lines or (len(lines) + len(self._messages) < 2 and self._groups < 2)):
             return {}
-        if not (keys or grouped or (self._may_cross and self._script_may_write)):
+        if not (keys or grouped or (self._may_cross and (self._script_may_write or self._lists))):
             return {}
         if needs.is_conditional and not (watch and len(keys) > 1):  # Beside other keys, only across.py flags one.
             is_like_a_script = len(keys) > 1 and len(lines) > 1
             level = level_to_write(node, keys[0], level) if is_like_a_script else node.bucket.conditional(level)
+        if self._is_safe and (len(keys) > 1 or watch or self._lists):
+            level = node.bucket.agreed(level)
         is_read = len(self._keys) == 1 and not (self._writes or self._has_script or self._messages or watch or grouped)
         if is_read and all(level.repair >= each.repair for each in self._levels.values()):
             return self._read(view, keys[0], level, needs.names)
         # A bucket's merge function runs outside the event loop, and so not within a step.
-        if needs.is_apart or (node.bucket.merge and needs.reads and not watch):
+        if needs.is_apart or (node.bucket.merge and needs.reads and not (watch or self._is_safe)):
             raise self._obstacle("a command cannot be in a transaction")
         was_absent = watch and any(each[:1] == ABSENT for each in watch.fingerprints.values())
         if watch and was_absent and node.now.now_ms - watch.since_ms > node.config.kept_dead_ms:
@@ -210,15 +233,17 @@ class OneStep:
         node = self._call.node
         watch = self._watch
         if not self.is_whole or (watch and watch.bucket is not node.bucket):
-            commands = (self._call.table.innermost(line) for line in self._commands)
-            on_keys = chain.from_iterable(
-                each.keys_of(line) or [b""] * bool(each.role or each.all_keys) for each, line in commands if each
-            )
-            raise self._obstacle("a command concerns a whole bucket" if [*islice(on_keys, 1, 2)] else "")
+            raise self._obstacle("a command concerns a whole bucket")
         if self._groups > 1 and not self._may_cross:
             raise CommandError(f"EXECABORT {no_step(node.bucket, NOT_ONE_STEP)}") if watch else Cut("its level")
+        if self._groups > GROUPS_MAX:
+            raise self._beyond_limit(Discarded(OverLimit(TOO_MANY_GROUPS)))
+        if self._groups < 2 and self._bytes > STEP_BYTES_MAX and not self._may_cross:
+            raise Discarded(OverLimit(f"the commands on one group of keys may have {STEP_BYTES_MAX} bytes"))
+        if self._groups > 1 and self._is_safe and self._calls_what_it_loads:
+            raise self._obstacle("it changes scripts or functions")
         if self._groups > 1 and not self._must_be_one:
-            if self._limit or self._groups > GROUPS_MAX:
+            if self._limit:
                 raise Cut("a limit")
             if len({each.linearizable for each in self._levels.values()}) > 1:  # V10: it would flag all its keys.
                 raise Cut("its level")
@@ -228,7 +253,24 @@ class OneStep:
             raise Discarded(self._limit)
 
     def _obstacle(self, reason: str) -> Exception:
-        return CommandError(f"EXECABORT {NOT_ONE_STEP}") if self._watch else Cut(reason)
+        """Returns what to raise if the commands cannot be one step. A lone command on keys can always run by itself."""
+        if self._watch:
+            return CommandError(f"EXECABORT {NOT_ONE_STEP}")
+        commands = (self._call.table.innermost(line) for line in self._commands)
+        on_keys = (each for each, line in commands if each and (each.role or each.all_keys or each.keys_of(line)))
+        if not [*islice(on_keys, 1, 2)]:
+            return Cut("")
+        return CommandError(NOT_WHOLE.format(reason)) if self._is_safe else Cut(reason)
+
+    def _beyond_limit(self, failure: Failure) -> Exception:
+        """Returns what to raise for a transaction that is too large. Deletions may still go key by key (R23)."""
+        if not self._must_be_one:
+            return Cut("a limit")
+        if self._watch or self._call.node.bucket.rules.atomic:
+            return failure
+        if _DELETIONS.issuperset(self._names) and not self._messages:
+            return Cut("a limit")
+        return CommandError(NOT_WHOLE.format(str(failure).removeprefix("Transaction discarded because ")))
 
     def _read(self, view: PlanView, key: bytes, level: Level, names: set[bytes] | None) -> Known | None:
         view.needed = OWN_COPY
@@ -254,7 +296,7 @@ class OneStep:
                 self._count_hits()
 
         step = Lines([*self._lines.values()], keys, level, self._writes, self._watch is None, self._may_cross)
-        step.crosses = self._may_cross and self._groups != 1
+        step.crosses = self._may_cross and (self._groups != 1 or self._lists or self._bytes > STEP_BYTES_MAX)
         step.script_may_write = self._script_may_write
         step.watched = watched
         step.messages = [*self._messages.values()]
@@ -262,14 +304,14 @@ class OneStep:
         try:
             result = run_step(view, step)
         except Failure as failure:
+            if step.crosses and isinstance(failure, (OverLimit, Discarded, TooLong, TooSlow)):
+                raise self._beyond_limit(failure) from None
             if step.crosses and is_refusal(failure) and not self._must_be_one:
                 # V10: a linearizable flag needs each data centre. Without one, the pieces would apply all but the condition.
                 needs_each = step.has_keys_to_flag and view.node.topology.spans_datacenters
                 is_sloppy = any(each.sloppy for each in self._levels.values() or [level])
                 if failure.code == QuorumNotReached.code and is_sloppy and not needs_each:
                     raise Cut("no majority") from None
-                if isinstance(failure, (OverLimit, Discarded, TooLong)):
-                    raise Cut("a limit") from None
                 if isinstance(failure, NoStep):
                     raise Cut("a command cannot be in a transaction") from None
             raise

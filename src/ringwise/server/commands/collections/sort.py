@@ -24,11 +24,14 @@ from ringwise.server.commands.collections.sorted_sets import score_in
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import limit_for
 from ringwise.server.execute.call import Call
+from ringwise.server.execute.groups import wants_one_moment
 from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import REPEATED, Key, Options, integer
-from ringwise.server.execute.shapes import plan, read
+from ringwise.server.execute.plan import ANSWERED, PlanView
+from ringwise.server.execute.shapes import across, plan, read
+from ringwise.server.execute.steps import at_one_moment
 from ringwise.server.execute.view import View
-from ringwise.wire.replies import Value, encode
+from ringwise.wire.replies import Encoded, Pieces, Value, encode
 from ringwise.wire.resp import Request
 
 KEYS_AT_ONCE = 200  # a few milliseconds
@@ -213,9 +216,21 @@ class _Sort(OptionalStore):
     def __call__(self, call: Call) -> None:
         if self.finds_keys(call.arguments):
             call.hold_back_others()  # B1: a later write may be to any of its keys
-            _sort_with_patterns(call)
+            PlanView.of(call).start(self._with_patterns)
         else:
             super().__call__(call)
+
+    def _with_patterns(self, view: PlanView) -> Value:
+        """Runs a SORT that finds further keys by patterns: as a transaction if it stores, and else at one moment if it can."""
+        bucket = view.bucket
+        level = view.call.level
+        values = self.parse(view)
+        if _has_store(*values) and not bucket.prefers_availability(level):
+            return across(view)
+        if not bucket.merge and wants_one_moment(bucket, level) and (found := at_one_moment(view)) is not None:
+            return found[0] if isinstance(found[0], Pieces) else Encoded(found[0])
+        _sort_with_patterns(view.call)
+        return ANSWERED
 
     def finds_keys(self, line: Request) -> bool:
         return bool(patterns_in(line))

@@ -41,6 +41,7 @@ from ringwise.server.node_interface import Node
 from ringwise.wire.replies import Value
 
 _SAME = "ERR source and destination objects are the same"
+_NO_MOVE = "ERR MOVE is not allowed, because no transaction spans two buckets; use COPY key key DB n, and then DEL"
 
 
 class _CopyOptions(Options):
@@ -86,10 +87,13 @@ rename_new = replace(rename.variant(replaces=False), target_conditional_if=alway
 @plan(reads=True, apart_if=always)
 def move(view: View, key: Key, bucket: Annotated[Node, numbered_bucket]) -> Value:
     """Runs MOVE, which moves a key to another bucket. Returns 1, or 0 if the key is absent or the other bucket already has
-    it. The key is written there before it is deleted here, so both buckets have it in between.
+    it. The key is written there before it is deleted here, so both buckets have it in between. It is therefore refused
+    unless availability was chosen (R23).
     """
     if not _is_elsewhere(view, bucket):
         raise CommandError(_SAME)
+    if isinstance(view, PlanView) and not view.bucket.prefers_availability(view.call.level):
+        raise CommandError(_NO_MOVE)
     view.exclude(key, lasts=True)
     view.fetch([key])
     return int(_move(view, key, key, bucket, False))

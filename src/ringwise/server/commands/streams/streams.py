@@ -86,7 +86,7 @@ def _added(
     return key, limit_for(view, (payload,), "stream"), not options.nomkstream, ms, sequence, payload, trim
 
 
-@step(prepare=_added)
+@step(prepare=_added, decides_if=always)
 def xadd(
     view: View, key: bytes, limit: int, creates: bool, ms: int, sequence: int, payload: bytes, trim: Trim | None
 ) -> Value:

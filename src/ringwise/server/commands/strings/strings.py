@@ -150,7 +150,7 @@ def delifeq(view: View, key: Key, expected: bytes) -> Value:
     return int(view.apply(key, conditions.delete_if, EQUAL, expected))
 
 
-@plan(blind_if=always)
+@plan(blind_if=always, sets_all=True)
 def mset(view: View, values: _Values) -> Value:
     return view.put(values)
 
