@@ -1,4 +1,4 @@
-"""The texts of errors fit the operation: a read changes nothing, and a flush has no level."""
+"""The texts of errors fit the operation: a read changes nothing, and no level helps a flush that lacks its voters."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.core.nodes import Cluster, Heard
 from tests.core.outcomes import error
 from tests.server.racing import Racing
 
-from ringwise.core.consistency import QUORUM
+from ringwise.core.consistency import ONE, QUORUM
 from ringwise.core.errors import Busy, Cause, Failure, QuorumNotReached
 from ringwise.core.keyspace.scan import Page
 from ringwise.core.operations.receipt import Receipt, decode_receipt
@@ -25,7 +25,7 @@ def test_the_error_for_too_few_owners_fits_the_operation() -> None:
     first.get(b"k", QUORUM, heard, 2)
     told: list[Page | Failure | None] = []
     first.scan(0, 10, QUORUM, told.append)
-    first.flush(told.append)
+    first.flush(told.append, level=ONE)
     for _ in range(12):
         cluster.pass_time(500)
     page, flushed = told

@@ -150,7 +150,7 @@ def test_a_flush_is_answered_only_once_a_majority_of_owners_holds_the_epoch() ->
     first.votes.save = saved.append
     learn = Learn(next_document(first))
     decide(first, Document.decode(learn.document))
-    first.flush(answers.append)
+    first.flush(answers.append, level=ONE)
     first.receive(cluster.links[first.id, second.id], learn)
     first.paxos._epochs[second.id] = 0  # as if nobody had been heard
     first._requests._answer()
@@ -174,7 +174,7 @@ def test_a_flush_without_a_majority_of_voters_is_refused_or_unknown() -> None:
     cluster.run()
     cluster.cut(first, second)
     cluster.cut(first, third)
-    first.flush(answers.append)
+    first.flush(answers.append, level=ONE)
     for _ in range(12):
         cluster.pass_time(500)
     assert [type(answer) for answer in answers] == [FlushNotAgreed]
@@ -190,7 +190,7 @@ def test_a_flush_that_too_few_owners_learn_of_has_an_unknown_outcome() -> None:
     cluster, answers = Cluster(config=NodeConfig(flush_timeout_ms=100)), Answers()
     first = cluster.nodes[0]
     decide(first, document_changes.flush(document(first), 0))
-    first.flush(answers.append)
+    first.flush(answers.append, level=ONE)
     cluster.pass_time(50)
     assert not answers
     cluster.pass_time(60)
@@ -227,6 +227,7 @@ def test_every_request_reports_a_failure_of_paxos(result: ProposalFailed, failur
     assert [type(answer) for answer in answers] == [failure] * 2
     assert all(text in str(answer) for answer in answers)
     first.flush(answers.append)
+    cluster.run()
     assert type(answers[2]) is (FlushNotAgreed if failure is VotersDown else failure)
 
 

@@ -341,14 +341,14 @@ class FakeNode:
         member = next((member for member in MEMBERS if member.name == name), None)
         done(Refused(f"there is no member {name}") if member is None else LostMember(member, 7))
 
-    def flush(self, done: Callable[[Failure | None], None], is_abandoned=None) -> None:
+    def flush(self, done: Callable[[Failure | None], None], is_abandoned=None, level=None) -> None:
         self.log.append(("flush", b"", ""))
         failure = self.fail.get(b"")
         if failure is None:
             self.records.clear()
         self._answer(partial(done, failure))
 
-    def flush_all(self, done: Callable[[Failure | None], None], is_abandoned=None) -> None:
+    def flush_all(self, done: Callable[[Failure | None], None], is_abandoned=None, level_in=None) -> None:
         self.flush(done)
         for bucket in self.buckets.values():
             bucket.records.clear()
@@ -362,7 +362,7 @@ class FakeNode:
             self.buckets[label] = FakeBucket(self.buckets["0"], rules)
         return self.buckets[label]
 
-    def change_buckets(self, change: DocumentChange, done: Callable[[Document | Failure], None]) -> None:
+    def change_buckets(self, change: DocumentChange, done: Callable[[Document | Failure], None], emptied=None) -> None:
         """Decided at once, by this node alone."""
         document = self.topology.document
         assert document is not None

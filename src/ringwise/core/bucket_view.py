@@ -11,7 +11,7 @@ from msgspec import structs
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
-from ringwise.core.consistency import Level
+from ringwise.core.consistency import QUORUM, Level
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure
 from ringwise.core.events.publisher import KeyEvents
@@ -64,7 +64,7 @@ class NodeParts(Protocol):
     @property
     def scan(self) -> Callable[[int, int, Level, Done, Bucket, bool, bytes], None]: ...
     @property
-    def flush(self) -> Callable[[Callable[[Failure | None], None], Bucket, Callable[[], bool]], None]: ...
+    def flush(self) -> Callable[[Callable[[Failure | None], None], Bucket, Callable[[], bool], Level], None]: ...
     @property
     def explain(self) -> Callable[[bytes, Callable[[Explanation | Failure], None], Bucket], None]: ...
 
@@ -154,8 +154,13 @@ class BucketView:
     ) -> None:
         self._node.scan(cursor, count, level, done, self.bucket, names_only, pattern)
 
-    def flush(self, done: Callable[[Failure | None], None], is_abandoned: Callable[[], bool] = lambda: False) -> None:
-        self._node.flush(done, self.bucket, is_abandoned)
+    def flush(
+        self,
+        done: Callable[[Failure | None], None],
+        is_abandoned: Callable[[], bool] = lambda: False,
+        level: Level = QUORUM,
+    ) -> None:
+        self._node.flush(done, self.bucket, is_abandoned, level)
 
     def explain(self, key: bytes, done: Callable[[Explanation | Failure], None]) -> None:
         self._node.explain(key, done, self.bucket)

@@ -119,12 +119,24 @@ class ConditionNotChecked(QuorumNotReached):
 
 
 class FlushNotAgreed(QuorumNotReached):
-    """Too few voters could be reached to decide a flush (T3). A flush has no consistency level."""
+    """Too few voters could be reached to decide a flush (T3). A lower consistency level does not help."""
 
     def _text(self, needed: int, acknowledged: int) -> str:
         return (
             f"no majority agreed in time, nothing was flushed ({acknowledged} of the voters up, {needed} needed); "
             "try again when most nodes are up"
+        )
+
+
+class FlushNeedsMembers(Refused):
+    """The members that do not answer could acknowledge writes, which the flush would discard (T3)."""
+
+    code = QuorumNotReached.code
+
+    def __init__(self, names: Iterable[str]) -> None:
+        super().__init__(
+            f"no answer from {', '.join(sorted(names))}, nothing was changed: they may be cut off, and acknowledge writes "
+            f"that emptying the bucket would discard; {START_MEMBERS}; to accept that loss, send RW.CONSISTENCY local_one first"
         )
 
 
@@ -155,6 +167,18 @@ class UnknownOutcome(Failure):
         )
         self.needed = needed
         self.acknowledged = acknowledged
+
+
+class FlushUnconfirmed(Failure):
+    """A flush is decided, but the members that may lack it could still acknowledge writes, which it discards (T3)."""
+
+    code = UnknownOutcome.code
+
+    def __init__(self, names: Iterable[str]) -> None:
+        super().__init__(
+            f"outcome: the bucket is emptied, but there is no confirmation from {', '.join(sorted(names))}; "
+            "until they hear of it, they may show the old keys, and acknowledge writes that are then discarded"
+        )
 
 
 class Overtaken(UnknownOutcome):

@@ -3,8 +3,10 @@
     request ─▶ Paxos decides the next document ─▶ other nodes have it on disk ─▶ the client gets its answer
 
 - A flush gives a bucket its next incarnation, which makes all its rows void. The client gets its answer when a majority of the
-  owners of every slot has the new document. These refuse old rows, so reads and writes at `quorum` no longer see them, unless a
-  fallback node counts. An owner that has not heard of the flush may still show them at `one`.
+  owners of every slot has the new document. These refuse old rows, so reads and writes at `quorum` no longer see them. An owner
+  that has not heard of the flush may still show them at `one`.
+- A change that empties a bucket is *guarded*, unless somebody has chosen availability (R23). The members are asked first, and the
+  answer waits until those that lack the document could not acknowledge a write (core/handoff/flush_guard.py).
 - A change of a bucket is answered when all members that are up have the document, or after half a second. So a client can create
   a bucket at one node, and select it at another one at once.
 - `replace` is answered when the document is decided: from then on, the member's place is free.
@@ -12,7 +14,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from math import inf
 from typing import NamedTuple
@@ -21,11 +23,11 @@ from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.bucket_rules import flush_all
 from ringwise.core.cluster.copies import label_of
-from ringwise.core.cluster.document import Document, Member
+from ringwise.core.cluster.document import Document, Member, NodeId
 from ringwise.core.cluster.document_changes import ChangeRefused, flush
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.machine_changes import MachineChange, members_on
-from ringwise.core.cluster.paxos import Change, Paxos, ProposalFailed
+from ringwise.core.cluster.paxos import DEADLINE_MS, Change, Paxos, ProposalFailed
 from ringwise.core.cluster.racks import set_rack
 from ringwise.core.cluster.regrouping import regroup
 from ringwise.core.cluster.slot_moves import (
@@ -37,12 +39,13 @@ from ringwise.core.cluster.slot_moves import (
     set_pace,
     set_weight,
 )
-from ringwise.core.consistency import EACH, MAJORITY
+from ringwise.core.consistency import EACH, MAJORITY, QUORUM, Level
 from ringwise.core.errors import (
     Abandoned,
     Busy,
     Failure,
     FlushNotAgreed,
+    FlushUnconfirmed,
     NotReady,
     Overloaded,
     QuorumNotReached,
@@ -50,6 +53,7 @@ from ringwise.core.errors import (
     UnknownOutcome,
     VotersDown,
 )
+from ringwise.core.handoff.flush_guard import FlushGuard
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.peers.topology_sync import ask_for_epochs
 from ringwise.core.rebalancing.healing import set_delay
@@ -59,6 +63,8 @@ from ringwise.core.timers import SOON
 FLUSHES_MAX = 32  # half of the changes that may wait for Paxos; each is a round trip and a write to the disk
 # For all members to have a changed bucket; a member that is away does not delay the answer for long.
 BUCKET_WAIT_MS = 500.0
+
+type Emptied = Mapping[Bucket, Level]  # the buckets whose keys a request discards, and its consistency level in each
 
 
 class Premature(Refused):
@@ -97,10 +103,11 @@ class TopologyRequests(NodeProtocol):
     Failure.
     """
 
-    def __init__(self, shared: SharedState, paxos: Paxos, forming: Forming) -> None:
+    def __init__(self, shared: SharedState, paxos: Paxos, forming: Forming, guard: FlushGuard) -> None:
         super().__init__(shared)
         self._paxos = paxos
         self._forming = forming
+        self._guard = guard
         self._flushes = 0  # without an answer
         self._pending: list[_Pending] = []
         self._timer = self._timers.add(self._ask_members)
@@ -111,26 +118,38 @@ class TopologyRequests(NodeProtocol):
         done: Callable[[Failure | None], None],
         bucket: Bucket | None = None,
         is_abandoned: Callable[[], bool] = lambda: False,
+        level: Level = QUORUM,
     ) -> None:
-        """Deletes all keys of `bucket`, or of the default bucket if `bucket` is None.
+        """Deletes all keys of `bucket`, or of the default bucket if `bucket` is None. `level` is that of the request.
 
         `is_abandoned` tells whether the client has stopped waiting. Once it returns True, the flush is not proposed any more
         (R22).
         """
         bucket = bucket or self._buckets.home
         number = bucket.number
-        self._flush(done, lambda document: flush(document, number), bucket.slots, is_abandoned)
+        self._flush(done, lambda document: flush(document, number), {bucket: level}, bucket.slots, is_abandoned)
 
     def flush_all(
-        self, done: Callable[[Failure | None], None], is_abandoned: Callable[[], bool] = lambda: False
+        self,
+        done: Callable[[Failure | None], None],
+        is_abandoned: Callable[[], bool] = lambda: False,
+        level_in: Callable[[Bucket], Level] = lambda _bucket: QUORUM,
     ) -> None:
-        """Deletes all keys of all buckets, by a single change of the topology."""
-        self._flush(done, flush_all, range(self._topology.slots), is_abandoned)
+        """Deletes all keys of all buckets, by a single change of the topology. `level_in` returns the level that the request
+        has in a bucket.
+        """
+        emptied = {bucket: level_in(bucket) for bucket in self._buckets}
+        self._flush(done, flush_all, emptied, range(self._topology.slots), is_abandoned)
 
     def _flush(
-        self, done: Callable[[Failure | None], None], change: Change, slots: range, is_abandoned: Callable[[], bool]
+        self,
+        done: Callable[[Failure | None], None],
+        change: Change,
+        emptied: Emptied,
+        slots: range,
+        is_abandoned: Callable[[], bool],
     ) -> None:
-        """Proposes the flush `change`, and calls `done` with None once enough owners have the new document.
+        """Proposes the flush `change`, and calls `done` with None once enough members have the new document.
 
         Each of the `slots` needs a majority of its owners in each data centre.
         """
@@ -158,10 +177,12 @@ class TopologyRequests(NodeProtocol):
             is_known = partial(self._known_to_owners, slots)
             self._wait(_Pending(document.epoch, deadline_ms, is_known, partial(answer, None), late))
 
-        self._propose(change_in_time, decided, answer, FlushNotAgreed, deadline_ms)
+        self._propose_guarded(change_in_time, emptied, decided, answer, FlushNotAgreed, deadline_ms)
 
-    def change_buckets(self, change: Change, done: Callable[[Document | Failure], None]) -> None:
-        """Proposes a change that creates, alters or drops a bucket.
+    def change_buckets(
+        self, change: Change, done: Callable[[Document | Failure], None], emptied: Emptied | None = None
+    ) -> None:
+        """Proposes a change that creates, alters or drops a bucket. `emptied` has the bucket if the change discards its keys.
 
         `done` gets the new document when all members that are up have it, or after BUCKET_WAIT_MS.
         """
@@ -171,7 +192,45 @@ class TopologyRequests(NodeProtocol):
             deadline_ms = self._now.now_ms + BUCKET_WAIT_MS
             self._wait(_Pending(document.epoch, deadline_ms, self._known_to_all, answer, answer))
 
-        self._propose(change, decided, done)
+        self._propose_guarded(change, emptied or {}, decided, done, VotersDown, self._now.now_ms + DEADLINE_MS)
+
+    def _propose_guarded(
+        self,
+        change: Change,
+        emptied: Emptied,
+        decided: Callable[[Document], None],
+        failed: Callable[[Failure], None],
+        not_agreed: type[QuorumNotReached],
+        deadline_ms: float,
+    ) -> None:
+        """Proposes a change that may empty buckets, and calls `decided` once the change can discard no later write (T3).
+
+        It fails with FlushNeedsMembers if too few members answer beforehand, and with FlushUnconfirmed if too few have the
+        document by the deadline. A bucket for which somebody has chosen availability needs neither.
+        """
+        guarded = [bucket for bucket, level in emptied.items() if not bucket.prefers_availability(level)]
+        if not guarded:
+            self._propose(change, decided, failed, not_agreed, deadline_ms)
+            return
+        quorums = self._guard.quorums_of(guarded)
+
+        def change_noting_owners(document: Document) -> Document | None:
+            # Members that miss the change go on with the owners from before it, which a drop removes from the topology.
+            quorums.update(self._guard.quorums_of(guarded))
+            return change(document)
+
+        def is_safe(epoch: int) -> bool:
+            return not self._guard.could_acknowledge(quorums, self._behind(epoch))
+
+        def fail_late(epoch: int) -> None:
+            failed(FlushUnconfirmed(map(self._topology.name_of, self._behind(epoch))))
+
+        def await_members(document: Document) -> None:
+            epoch = document.epoch
+            self._wait(_Pending(epoch, deadline_ms, is_safe, partial(decided, document), partial(fail_late, epoch)))
+
+        propose = partial(self._propose, change_noting_owners, await_members, failed, not_agreed, deadline_ms)
+        self._guard.ask_members(quorums, propose, failed)
 
     def replace(self, name: str, done: Callable[[LostMember | Failure], None]) -> None:
         """Declares the data of a member lost, so that an empty node can take its place. A second request does no harm."""
@@ -390,16 +449,17 @@ class TopologyRequests(NodeProtocol):
 
         It runs at the end of an iteration of the event loop.
         """
-        pending = self._pending
-        self._pending = []
-        for request in pending:
+        waiting = []
+        while self._pending:  # An answer may add the next wait of its request.
+            request = self._pending.pop(0)
             if request.is_known(request.epoch):
                 request.answer()
             elif request.deadline_ms <= self._now.now_ms:
                 request.answer_late()
             else:
-                self._pending.append(request)
-        if self._pending:
+                waiting.append(request)
+        self._pending = waiting
+        if waiting:
             self._turn.next |= turn_end.TOPOLOGY_REQUESTS
 
     def _ask_members(self) -> float:
@@ -409,13 +469,16 @@ class TopologyRequests(NodeProtocol):
         """
         if self._pending:
             newest = max(request.epoch for request in self._pending)
-            behind = [node for node in self._topology.members if not self._paxos.has_document(node, newest)]
-            ask_for_epochs(self._peers, self._topology, behind)
+            ask_for_epochs(self._peers, self._topology, self._behind(newest))
         return SOON if self._pending else inf
+
+    def _behind(self, epoch: int) -> list[NodeId]:
+        """Returns the members that are not known to have the document of this epoch, or a later one."""
+        return [node for node in self._topology.members if not self._paxos.has_document(node, epoch)]
 
     def _known_to_all(self, epoch: int) -> bool:
         """Returns whether all members that are up have the document of this epoch, or a later one."""
-        return all(self._paxos.has_document(node, epoch) for node in self._topology.members if self._peers.is_up(node))
+        return not any(map(self._peers.is_up, self._behind(epoch)))
 
     def _known_to_owners(self, slots: range, epoch: int) -> bool:
         """Returns whether a majority of the owners of each of these slots, in each data centre, has the document of this

@@ -20,6 +20,7 @@ from unittest.mock import patch
 import hiredis
 
 from ringwise.core.cluster.document import Document
+from ringwise.core.consistency import ONE
 from ringwise.core.operations import saved_values
 from ringwise.core.undo import writer
 from ringwise.core.undo.order import Mode, Order, Progress, Tally, share_out
@@ -148,9 +149,8 @@ class UndoSimulation(Simulation):
         assert first.node is not None and first.node.topology.document is not None
         before = first.node.topology.document
         began_ms = self._scheduler.now_ms
-        first.input(
-            first.node.flush, lambda _: None
-        )  # Its outcome is unknown if the minority has two owners of a slot.
+        # At `quorum`, two members that are cut off would have it refused. Its outcome is unknown if they own a slot together.
+        first.input(partial(first.node.flush, level=ONE), lambda _: None)
         self._until(lambda: first.kept_flush.prefixes)
         nemesis.mend()
         self._until(lambda: all(each.kept_flush.prefixes for each in cluster.machines))

@@ -23,12 +23,14 @@ from ringwise.core.timers import SOON
 TELL_SHARE = 0.5  # of a request timeout
 
 
+def probe(request_id: int, epoch: int) -> Read:
+    """Returns a request that tests whether a peer responds. It is a read of no keys, so the peer can answer at once."""
+    return Read(request_id, epoch, False, [], [], [], background=True)
+
+
 def send_probe(peers: Peers, link: Link, request_id: int, receiver: Receiver, epoch: int) -> None:
-    """Sends a peer a probe that tests whether the peer responds. The probe is a read of no keys, so the peer can answer at
-    once. It has no deadline, and `receiver` gets the answer.
-    """
-    no_keys = Read(request_id, epoch, False, [], [], [], background=True)
-    peers.ask_in_background(link, request_id, receiver, encode(no_keys))
+    """Sends a peer a probe. It has no deadline, and `receiver` gets the answer."""
+    peers.ask_in_background(link, request_id, receiver, encode(probe(request_id, epoch)))
 
 
 @dataclass(eq=False)

@@ -14,11 +14,13 @@ from ringwise.core.cluster.bucket_rules import Settings
 from ringwise.core.cluster.copies import Copies, copies_in, copies_text, datacenter_named, parse_copies
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document
 from ringwise.core.cluster.document_changes import ChangeRefused
+from ringwise.core.cluster.paxos import Change
 from ringwise.core.cluster.ring import is_grouped
 from ringwise.core.consistency import ALL
 from ringwise.core.errors import NoSuchBucket, QuorumNotReached, Refused
 from ringwise.core.fibers import wait
 from ringwise.core.keyspace.key_counts import BucketKeys
+from ringwise.core.topology_requests import Emptied
 from ringwise.server.commands.keys.keyspace import any_key
 from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.execute.arguments import integer_of
@@ -79,7 +81,9 @@ def rw_bucket(call: Call, action: bytes, *words: bytes) -> Value:
             settings = _settings(call, options)
             return _change(call, partial(buckets.change, label=label, settings=settings), label)
         case b"DROP", [name]:
-            return _change(call, partial(buckets.drop, label=printable(name)), None)
+            label = printable(name)
+            _decide(call, partial(buckets.drop, label=label), emptied=label)
+            return DONE
     raise CommandError(SYNTAX)
 
 
@@ -167,25 +171,40 @@ def _check_function(call: Call, policy: str) -> None:
         )
 
 
-def _change(call: Call, change: Callable[..., Document | None], label: str | None) -> Value:
-    """Applies a change of a bucket to the topology document, and returns the bucket's new rules. `label` is None if the
-    bucket is dropped, and the result is then OK. A change that needs an empty bucket first asks all owners whether it has
-    keys.
+def _change(call: Call, change: Callable[..., Document | None], label: str) -> Value:
+    """Creates or alters a bucket, and returns its new rules. A change that needs an empty bucket first asks all owners
+    whether it has keys.
     """
     try:
-        change(document_of(call.node))  # a refusal needs no majority
+        decided = _decide(call, change)
     except buckets.NeedsEmpty as refusal:
-        call.node = _bucket(call, label or "")
+        call.node = _bucket(call, label)
         call.level = ALL
         if _has_keys(call):
             raise Refused(refusal.reason) from None
-        return _change(call, partial(change, is_empty=True), label)
+        decided = _decide(call, partial(change, is_empty=True), emptied=label)
+    # Another client may have dropped the bucket in the meantime.
+    return described(_named(decided, label.encode()))
+
+
+def _decide(call: Call, change: Change, emptied: str | None = None) -> Document:
+    """Applies a change of a bucket to the topology, and returns the new document. Raises NeedsEmpty or a Failure.
+
+    `emptied` names the bucket if the change discards its keys, and is therefore guarded as a flush is (T3).
+    """
+    try:
+        change(document_of(call.node))  # a refusal needs no majority
+    except buckets.NeedsEmpty:
+        raise
     except ChangeRefused as refusal:
         raise Refused(refusal.reason) from None
+    levels: Emptied = {}
+    if emptied is not None:
+        bucket = _bucket(call, emptied).bucket
+        levels = {bucket: call.client.level_in(bucket)}
     call.hold_back_others()
-    decided = wait(partial(call.node.change_buckets, change))
-    # Another client may have dropped the bucket in the meantime.
-    return DONE if label is None else described(_named(decided, label.encode()))
+    decided: Document = wait(partial(call.node.change_buckets, change, emptied=levels))
+    return decided
 
 
 def _has_keys(call: Call) -> bool:
@@ -225,7 +244,11 @@ def flush(call: Call, _how: Annotated[None, choice(ASYNC=None, SYNC=None)] = Non
     the space is freed in the background.
     """
     call.hold_back_others()
-    wait(partial(call.node.flush_all if of_all else call.node.flush, is_abandoned=partial(call.is_abandoned, 0)))
+    is_abandoned = partial(call.is_abandoned, 0)
+    if of_all:
+        wait(partial(call.node.flush_all, is_abandoned=is_abandoned, level_in=call.client.level_in))
+    else:
+        wait(partial(call.node.flush, is_abandoned=is_abandoned, level=call.level))
     return DONE
 
 
