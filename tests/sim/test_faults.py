@@ -35,6 +35,7 @@ from ringwise.core.errors import QuorumNotReached
 from ringwise.core.gossip.membership import Membership
 from ringwise.core.gossip.presets import PRESETS
 from ringwise.core.handoff.fallbacks import Fallbacks
+from ringwise.core.handoff.flush_guard import FlushGuard
 from ringwise.core.handoff.hints import Handover, HintedHandoff, OwnerHints
 from ringwise.core.keyspace import scan as scan_module
 from ringwise.core.keyspace.name_round import Listings, Need
@@ -104,6 +105,8 @@ FLUSHED = Scenario(
         FLUSHES, levels=(("quorum", 1),), kinds=(("set", 10), ("get", 6), ("inspect", 12), ("flush", 1)), keys=8
     ),
 )
+# Two of five nodes are a sloppy quorum.
+SPLIT_FLUSHES = replace(FLUSHED, nodes=5, hints=True, faults=("partition",))
 # A node tells the others of a decision when that is on its disk, which takes long.
 SLOW_FLUSHES = Scenario(
     work_ms=200.0,
@@ -622,6 +625,12 @@ def failed_sync_repeated(patch: Patch) -> None:
 def flush_acknowledged_before_owners_know(patch: Patch) -> None:
     """T3: FLUSHDB answers when the voters have decided, and not when the owners know it."""
     patch.setattr(TopologyRequests, "_lacking", lambda *_: (0, 0))
+    flush_ignores_silent_members(patch)
+
+
+def flush_ignores_silent_members(patch: Patch) -> None:
+    """T3: FLUSHDB goes ahead although the members that do not answer could acknowledge writes."""
+    patch.setattr(FlushGuard, "could_acknowledge", lambda *_: False)
 
 
 def old_incarnation_accepted(patch: Patch) -> None:
@@ -737,6 +746,7 @@ FAULTS: list[Fault] = [
     (log_cut_below_what_is_synced, replace(KILLS, segment_bytes=4_000), {"lost", "stale", "exception"}),
     (sync_covers_later_writes, POWER, {"lost", "stale"}),
     (flush_acknowledged_before_owners_know, SLOW_FLUSHES, {"flushed", "stale"}),
+    (flush_ignores_silent_members, SPLIT_FLUSHES, {"lost", "stale"}),
     (old_incarnation_accepted, FLUSHED, {"flushed", "lost", "stale"}),
     (coordinators_ignore_a_flush, FLUSHED, {"flushed"}),
     (flush_of_one_bucket_voids_another, FLUSHED, {"lost", "stale"}),
@@ -866,6 +876,7 @@ def test_a_lost_disk_loses_nothing(scenario: Scenario) -> None:
         WHOLE_SCANS,
         FIRST_FLUSHES,
         SLOW_FLUSHES,
+        SPLIT_FLUSHES,
         STRONG_FALLBACKS,
         racing(ADDING.mix),
         racing(ESTIMATES),

@@ -22,6 +22,7 @@ Vector = dict[bytes, int]  # by actor: the counter up to which its dots are cove
 WRITES = frozenset({"set", "update", "put", "delete"})
 READS = frozenset({"get", "inspect"})
 SLOPPY = frozenset({"one", "quorum", "local_one", "local_quorum"})  # levels at which fallback nodes count
+DEFAULT_LEVELS = frozenset({"quorum", "local_quorum"})
 FLUSH_TIMEOUT_MS = 6_000.0  # more than the deadline of the node
 
 # Buckets beside the default one. The first letter of a key names its bucket.
@@ -163,6 +164,22 @@ class Death:
 
 
 @dataclass(slots=True)
+class Partition:
+    """A period in which nothing passes between the nodes of `side` and the other nodes."""
+
+    side: list[str]
+    began_ms: float
+    ended_ms: float = inf
+
+    def spans(self, operation: Operation) -> bool:
+        return self.began_ms < operation.began_ms and operation.ended_ms < self.ended_ms
+
+    def separates(self, one: Operation, other: Operation) -> bool:
+        """Returns whether two answered operations have run wholly within this partition, on different sides."""
+        return (one.node in self.side) != (other.node in self.side) and self.spans(one) and self.spans(other)
+
+
+@dataclass(slots=True)
 class Flush:
     """A FLUSHDB or FLUSHALL that was not refused. It takes effect between the two times, if at all."""
 
@@ -174,12 +191,13 @@ class Flush:
 class Flushes:
     """The FLUSHDB and FLUSHALL commands of a history that may have emptied one bucket."""
 
-    def __init__(self, operations: list[Operation], bucket: int) -> None:
+    def __init__(self, history: History, bucket: int) -> None:
+        operations = history.operations
         sent = [operation for operation in operations if operation.kind == "flush" and operation.outcome != "refused"]
         acknowledged = [flush for flush in sent if flush.outcome == "ok"]
         self.all: list[Flush] = []
         for flush in sent:
-            if flush.bucket in (bucket, ALL_BUCKETS):
+            if flush.bucket in (bucket, ALL_BUCKETS) and not history.had_to_refuse(flush):
                 # If the outcome is unknown, the flush may take effect until a later one does: one that began when the
                 # coordinator had given up.
                 later = [each.ended_ms for each in acknowledged if each.began_ms > flush.began_ms + FLUSH_TIMEOUT_MS]
@@ -189,12 +207,12 @@ class Flushes:
     def may_remove(self, write: Operation, later: Operation) -> bool:
         """Returns whether a flush may have removed the write before the operation `later` ended.
 
-        Even an earlier flush may remove a write that less than a majority acknowledged, because the write may have gone to a
-        node that had not heard of the flush (T5).
+        Even an earlier flush may remove a write whose client has asked for less than a majority, because the write may have
+        gone to a node that had not heard of the flush (T5).
         """
+        is_weak = write.level not in DEFAULT_LEVELS and write.w <= N // 2
         return any(
-            flush.began_ms < later.ended_ms and (flush.ended_ms > write.began_ms or write.w <= N // 2)
-            for flush in self.all
+            flush.began_ms < later.ended_ms and (flush.ended_ms > write.began_ms or is_weak) for flush in self.all
         )
 
     def must_remove(self, write: Operation, later: Operation) -> bool:
@@ -216,6 +234,7 @@ class History:
     faults: int = 0
     steps: list[tuple[float, str]] = field(default_factory=list)  # what the nemesis did, and when
     disorder: list[tuple[float, float]] = field(default_factory=list)  # when frames could overtake each other
+    partitions: list[Partition] = field(default_factory=list)
     fallbacks: list[tuple[bytes, float]] = field(default_factory=list)  # when fallback nodes counted, and for which key
     damaged: set[bytes] = field(default_factory=set)  # keys of which an owner's record was damaged
     emptied_ms: list[float] = field(default_factory=list)  # when a machine lost its disk
@@ -234,6 +253,17 @@ class History:
         limit_ms = UNCORRECTED_MS_MAX if self.has_corrected_clocks else inf
         skews_ms = [0, *(int(max(-limit_ms, min(each, limit_ms))) for each in self.skews_ms)]
         return max(skews_ms) - min(skews_ms)
+
+    def had_to_refuse(self, flush: Operation) -> bool:
+        """Returns whether a flush was answered with UNKNOWN, although the nodes that were cut off from it all the while
+        could acknowledge a write at a default level (T3). Such a flush excuses no loss.
+        """
+        return flush.error.startswith("UNKNOWN") and any(
+            partition.separates(flush, write)
+            for write in self.operations
+            if write.kind == "set" and write.outcome == "ok" and write.level in DEFAULT_LEVELS
+            for partition in self.partitions
+        )
 
     def with_fallbacks(self) -> Iterator[Operation]:
         """Yields the operations whose sloppy quorum may have counted a fallback node in place of an owner (R2)."""

@@ -16,6 +16,7 @@ from itertools import product
 from ringwise.core.data.keys import is_page, key_of, split_storage_key
 from ringwise.core.data.record import is_intact
 from ringwise.sim.cluster import REPLACE_PAUSE_MS, Cluster
+from ringwise.sim.history import Partition
 from ringwise.sim.machine import SKEW_MS_MAX, Countdown, Machine
 from ringwise.sim.member_changes import CHANGES_MAX, CHANGES_MIN, MemberChanges
 from ringwise.sim.network import Quality
@@ -133,6 +134,8 @@ class Nemesis:
         """Ends all faults, restarts the machines that are down, and lets no further fault begin."""
         self._over = True
         self._network.heal()
+        for partition in self._history.partitions:
+            partition.ended_ms = min(partition.ended_ms, self._scheduler.now_ms)
         self._network.quality = self._network.usual_quality
         for machine, work_ms in zip(self._machines, self._work_ms, strict=True):
             machine.disk.fail_syncs = machine.disk.fail_appends = False
@@ -394,7 +397,10 @@ class Nemesis:
     def _separate(self, some: list[str]) -> Fault:
         others = [machine.name for machine in self._machines if machine.name not in some]
         directions = {pair for a in some for b in others for pair in ((a, b), (b, a))}
+        partition = Partition(some, self._scheduler.now_ms)
+        self._history.partitions.append(partition)
         yield from self._block(directions, f"partition: {' '.join(some)} | {' '.join(others)}")
+        partition.ended_ms = self._scheduler.now_ms
 
     def drift_apart(self, some: Sequence[Machine], duration_ms: float) -> Fault:
         """Cuts these machines off from the others. For a short time they still receive requests, but their answers do not get

@@ -60,11 +60,10 @@ What the checks let pass, but for those of mixed histories (`last_write`):
   Reason: its only copy may be destroyed.
 * Only one machine of a history loses data, and power fails only with `batch`. Reason: no node can restore what all have lost;
   `periodic` acknowledges before it syncs.
-* A flush may remove a write that began before the flush ended; a later one, too, if no majority of the owners acknowledged
-  it. Reason: a node that has not heard of the flush writes to the old incarnation (T5). That write is concurrent with the
-  flush, and counts as earlier whatever the clocks say.
-* A flush with an unknown outcome may take effect until a later one does. A read of less than a majority may show a flushed
-  value. Reason: Paxos may finish the flush later, and a minority may not know it.
+* A flush may remove a write that began before the flush ended. It may remove a later one only if its client has chosen a level
+  without a majority, such as `one`. Reason: a node that has not heard of the flush writes to the old incarnation (T5).
+* A flush with an unknown outcome may take effect until a later one does, unless a partition obliged its node to refuse it. A read
+  of less than a majority may show a flushed value. Reason: Paxos may finish the flush later, and a minority may not know it.
 * A read, scan, update or `SET` need not see an earlier write if their quorums need not meet. The last read has to see all.
   Reason: R + W ≤ N, a fallback node counted, or they were in different data centres (R2, R10).
 * If members change, only majorities meet. If N changes, `all` counts as a majority, and numbers count for nothing. Reason:

@@ -83,7 +83,7 @@ def histories_by_key(history: History, witness: Witness) -> dict[bytes, KeyHisto
     operations: defaultdict[bytes, list[Operation]] = defaultdict(list)
     for operation in history.operations:
         operations[operation.key].append(operation)
-    flushes = {bucket: Flushes(history.operations, bucket) for bucket in (0, *BUCKETS.values())}
+    flushes = {bucket: Flushes(history, bucket) for bucket in (0, *BUCKETS.values())}
     return {
         key: KeyHistory(key, operations[key], witness.keys[key], flushes[bucket_of(key)], history) for key in operations
     }
