@@ -25,7 +25,7 @@ PLACES = [
     *(("storage/errors.py", name, "__init__") for name in ("DirectoryInUse", "DirectoryUnusable", "LogUnreadable")),
     *(
         ("core/cluster/document_changes.py", name, "ChangeRefused")
-        for name in ("join", "_check_room", "_replace", "check_no_bootstrap")
+        for name in ("join", "_check_room", "_check_spelling", "_replace", "check_no_bootstrap")
     ),
     ("core/cluster/paxos.py", "_join", "ChangeRefused"),
 ]

@@ -12,6 +12,7 @@ from typing import Any
 from tests.fibers import in_slices, outside_fibers
 
 from ringwise.core.budget import Budget
+from ringwise.core.cluster.applicants import Applicants
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.bucket_rules import find
 from ringwise.core.cluster.document import BucketRules, Document, Member, NodeId
@@ -212,6 +213,7 @@ class FakeNode:
         self.records: dict[bytes, bytes] = {}
         self.merging: Any = NoMerging()
         self.conditions = Conditions()
+        self.paxos = SimpleNamespace(refused=None, applicants=Applicants())
         self.quotas = SimpleNamespace(full=set())
         self.tracking = SimpleNamespace(trackers={}, entries={}, items=0, items_max=1, prefixes=set(), restarts=0)
         self.key_counts: Any = FakeKeyCounter(self)

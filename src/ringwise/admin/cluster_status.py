@@ -192,7 +192,7 @@ def survey(node: NodeClient) -> tuple[ClusterStatus, dict[str, dict[str, str]]]:
             _add_slots(cluster, node.json("RW.MEMBERS", "STATUS"))
     for name in ("good_backup_s_ago", "complete_backup_s_ago", "future_backup_s_ahead"):
         setattr(cluster, name, min((int(each[name]) for _, each in asked if each.get(name)), default=None))
-    cluster.attention = _attention(cluster)
+    cluster.attention = _attention(cluster, info)
     cluster.notes = _notes(cluster)
     return cluster, {member.id: its_info for member, its_info in asked}
 
@@ -344,13 +344,17 @@ def _refusals(info: dict[str, str]) -> dict[str, dict[str, int]]:
     return refusals
 
 
-def _attention(cluster: ClusterStatus) -> list[str]:
-    """Returns the lines that `status` prints after "attention:", one for each thing that is wrong in the cluster."""
+def _attention(cluster: ClusterStatus, info: dict[str, str]) -> list[str]:
+    """Returns the lines that `status` prints after "attention:", one for each thing that is wrong in the cluster.
+
+    `info` is the INFO of the node that was asked.
+    """
     lines = []
     if not cluster.members:
-        lines.append("the node is in no cluster yet: its log says what it waits for")
+        lines.append(f"the node is in no cluster yet: {info.get('join_refused', 'its log says what it waits for')}")
     elif len(cluster.members) < cluster.replicas:
         lines.append(f"under-replicated: {len(cluster.members)} of {cluster.replicas} copies, for want of members")
+    lines += _fields_with("join_waits_", info).values()
     machines = shared_machines(cluster.members)
     for member in cluster.members:
         if member.machine not in machines:

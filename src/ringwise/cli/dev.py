@@ -106,7 +106,7 @@ def dev(
     login_file = admin_password_file or password_file  # the supervisor changes the members
     password = os.environ.get("RINGWISE_PASSWORD") if login_file is not None else None
     access = credentials(login_file, tls_ca, password)
-    layout = Layout.open(data_dir or DIRECTORY, nodes, port, datacenters)
+    layout = Layout.open(data_dir or DIRECTORY, nodes, port, datacenters, ctx.params["replicas"])
     ctx.params["membership"] = ctx.params["membership"] or ("wan" if layout.state.datacenters else "local")
     print_line = _print_text_as_json if as_json else click.echo
     supervisor = DevSupervisor(layout, command_line(_OF_NODES, ctx.params), access, print_line, Wan(latency_ms))

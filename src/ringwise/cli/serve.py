@@ -308,8 +308,8 @@ PORT = click.IntRange(1, 65535)
     "--datacenter",
     type=_member_name,
     metavar="NAME",
-    help="The data centre of this node, which cannot be changed after its first start. Each data centre has its own "
-    "copies of all keys.",
+    help="The data centre of this node, which cannot be changed once it has joined. Each data centre has its own "
+    "copies of all keys. The nodes of a further data centre wait until it has as many machines as copies.",
 )
 @click.option(
     "--expect",

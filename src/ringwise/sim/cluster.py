@@ -67,12 +67,14 @@ class Cluster:
             scrub_interval_ms=SCRUB_INTERVAL_MS,
         )
         names = [f"n{number}" for number in range(1, scenario.nodes + scenario.spares + 1)]
+        # A further data centre waits outside the cluster until it is large enough (T7), so its nodes are no seeds.
+        seeds = [name for name in names if scenario.datacenter_of(name) == scenario.datacenter_of(names[0])]
         self.machines = [
             Machine(
                 self,
                 rng,
                 name,
-                rng.choice(names[: max(1, number)]),
+                rng.choice([seed for seed in seeds if seed in names[: max(1, number)]]),
                 store,
                 scenario.work_ms,
                 scenario.turn_ms,

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from ringwise.core.cluster import bucket_rules
+from ringwise.core.cluster.copies import Copies
 from ringwise.core.data.collections import indexed_collection
 from ringwise.sim.checks.anti_entropy import check_repairs
 from ringwise.sim.checks.bootstrap import check_bootstrap
@@ -182,8 +183,26 @@ class Simulation:
             nodes = cluster.nodes
             return len(nodes) == self.scenario.nodes and all(len(each.topology.members) == len(nodes) for each in nodes)
 
+        # An operator lets small data centres in by naming them in N, and can take the names out again afterwards (T7).
+        has_small_datacenter = self.scenario.datacenters > 1 and self.scenario.nodes < N * self.scenario.datacenters
+        if has_small_datacenter:
+            self._scheduler.run_until(self._has_first_datacenter, FORM_TIMEOUT_MS)
+            self._set_copies(dict.fromkeys(cluster.datacenters, N))
         if not self._scheduler.run_until(is_formed, FORM_TIMEOUT_MS):
             raise AssertionError("the cluster does not form")
+        if has_small_datacenter:
+            self._set_copies(N)
+
+    def _has_first_datacenter(self) -> bool:
+        """Returns whether all machines in the founder's data centre have saved a topology."""
+        members = self.cluster.members
+        nodes = [each.node for each in members if each.datacenter == members[0].datacenter]
+        return all(node is not None and node.topology.saved_epoch for node in nodes)
+
+    def _set_copies(self, n: Copies) -> None:
+        settings = bucket_rules.Settings(n=n)
+        waiting = self.cluster.datacenters
+        self.cluster.change_buckets(partial(bucket_rules.change, label="0", settings=settings, waiting=waiting))
 
     def _read_all(self, workload: Workload) -> list[Ending]:
         """Reads each key at level `all`, with retries, and returns each read together with the records that the key's owners

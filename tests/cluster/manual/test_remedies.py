@@ -7,6 +7,7 @@ import signal
 import socket
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 import pytest
@@ -125,7 +126,7 @@ def test_a_member_is_started_again_or_replaced(three):
     shutil.rmtree(n3.data)
     n3.launch()
     n3.wait_for("if that is lost for good, 'ringwise status'")
-    assert "its log says" in attention(n3, "in no cluster yet")
+    assert "belongs to another data directory" in attention(n3, "in no cluster yet")
     assert "ringwise replace n3" in attention(n1, "n3 is back with an empty directory")
     n3.lose()
     follow(attention(n1, "n3 does not answer"), "replace n3", "--port", n1.port)
@@ -210,6 +211,57 @@ def test_a_lost_data_centre_is_removed(machine):
     assert "use --force" in follow(told, "remove --datacenter eu", "--port", us.port, code=1)
     follow(told, "remove --datacenter eu --force", "--port", us.port)
     expect_healthy(us, members=1)
+    assert us.values() == VALUES
+
+
+def draw_ids(*nodes):
+    """Returns the ids that one client of each node gets by INCR, all at once. A node that is in no cluster gives none."""
+
+    def draw(node):
+        with node.client() as client:
+            try:
+                return [client.incr("id") for _ in range(100)]
+            except redis.RedisError as error:
+                assert "in no cluster yet" in str(error)
+                return []
+
+    with ThreadPoolExecutor(len(nodes)) as pool:
+        return sorted(number for ids in pool.map(draw, nodes) for number in ids)
+
+
+def test_a_mistyped_data_centre_gives_no_id_twice(machine):
+    n1 = machine("n1", "--datacenter", "eu")
+    n1.start()
+    n2, n3, n4 = (machine(name, "--join", n1.seed) for name in ("n2", "n3", "n4"))
+    for each in (n2, n3):
+        each.start("--datacenter", "eu")
+    expect_healthy(n1)
+    n1.write(**VALUES)
+    n4.launch("--datacenter", "eu1")
+    until(lambda: " ready " in n4.log.read_text() or "eu1 has 1 of 3" in n4.log.read_text(), "the answer to n4")
+    until(lambda: not status(n1)["change"], "the end of any moves")
+    ids = draw_ids(n1, n2, n3, n4)
+    assert len(set(ids)) == len(ids) == 300
+    for asked in (n2, n4):
+        assert "restart them with --datacenter eu" in attention(asked, "eu1 has 1 of 3 nodes")
+    n4.end()
+    assert "start this node with --datacenter eu" in n4.refusal("--datacenter", "EU")
+    n4.start("--datacenter", "eu")
+    expect_healthy(n1, members=4)
+    assert draw_ids(n1, n2, n3, n4) == list(range(301, 701))
+
+
+def test_a_small_data_centre_is_let_in(machine):
+    eu = machine("eu", "--datacenter", "eu", "--replicas", "2")
+    eu.start()
+    second = machine("second", "--datacenter", "eu", "--join", eu.seed)
+    second.start()
+    expect_healthy(eu, members=2)
+    eu.write(**VALUES)
+    us = machine("us", "--datacenter", "us", "--join", eu.seed)
+    us.launch()
+    follow(attention(second, "us has 1 of 2 nodes"), "bucket set 0 --n eu=2,us=1", "--port", second.port)
+    expect_healthy(eu)
     assert us.values() == VALUES
 
 

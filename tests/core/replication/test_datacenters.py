@@ -14,10 +14,12 @@ from tests.core.replacing import FAST
 from tests.core.world import THREE, TWO, World
 
 from ringwise.core.cluster import bucket_rules, slot_moves
+from ringwise.core.cluster.applicants import Applicants
 from ringwise.core.cluster.bucket_rules import Settings
 from ringwise.core.cluster.copies import Copies, copies_text, parse_copies
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import ChangeRefused, choose_voters, form, join, plan_owners
+from ringwise.core.cluster.paxos_messages import Applicant
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import (
     ALL,
@@ -419,6 +421,38 @@ def test_mistakes_are_refused() -> None:
             bucket_rules.create(document, "bank", Settings(n=n))
     with pytest.raises(ValueError, match="such as eu=3,us=2"):
         parse_copies("eu=3,us")
+
+
+@pytest.mark.parametrize(("present", "new", "meant"), [(TWO, "EU", "eu"), (("",), "Default", "default")])
+def test_a_new_name_that_differs_only_in_case_is_refused(present: tuple[str, ...], new: str, meant: str) -> None:
+    with pytest.raises(ChangeRefused, match=f"only in case: start this node with --datacenter {meant}") as refusal:
+        join(document_of(2, True, present), member_of(6, new))
+    assert not refusal.value.again
+
+
+def test_names_of_an_earlier_release_that_differ_only_in_case_both_take_nodes() -> None:
+    document = document_of(2, True, TWO)
+    first, second = document.members
+    document = structs.replace(document, members=[first, structs.replace(second, dc="EU")])
+    assert join(document, member_of(6, "eu")) and join(document, member_of(6, "EU"))
+
+
+def test_a_data_centre_that_was_removed_counts_no_more() -> None:
+    removed = slot_moves.remove_datacenters(document_of(6, True, TWO), ["us"])
+    assert removed is not None
+    new = member_of(6, "us")
+    with pytest.raises(ChangeRefused, match="us has 1 of 3 nodes"):
+        Applicants().check(removed, new, [Applicant(new, 1)], 0)
+
+
+def test_n_names_a_waiting_data_centre_only_if_the_members_keep_their_copies() -> None:
+    document = document_of(3, True, ("eu",))
+    assert bucket_rules.change(document, "0", Settings(n={"eu": 3, "us": 1}), waiting=["us"])
+    assert bucket_rules.create(document, "bank", Settings(n={"eu": 1, "us": 1}), ["us"])
+    with pytest.raises(ChangeRefused, match="us have not joined yet"):
+        bucket_rules.change(document, "0", Settings(n={"eu": 1, "us": 2}), waiting=["us"])
+    with pytest.raises(ChangeRefused, match="us have not joined yet"):
+        bucket_rules.create(document, "bank", Settings(n={"us": 1}), ["us"])
 
 
 def test_the_last_copy_of_a_key_is_not_removed() -> None:

@@ -66,10 +66,13 @@ class Layout:
     state: ClusterState
 
     @classmethod
-    def open(cls, directory: Path, nodes: int | None, port: int | None, datacenters: int | None = None) -> Layout:
+    def open(
+        cls, directory: Path, nodes: int | None, port: int | None, datacenters: int | None = None, replicas: int = NODES
+    ) -> Layout:
         """Returns the layout that is recorded in the directory, or a new one from the options if the directory has none.
 
-        Raises StartError if an option contradicts the recorded layout, or if the directory cannot be used.
+        Raises StartError if an option contradicts the recorded layout, or if the directory cannot be used. It also does so
+        if a new data centre would have fewer nodes than `replicas`, because these would wait for more (T7).
         """
         if (directory / "identity").exists():
             raise StartError(f"{directory} is the directory of a single node; choose another --data-dir")
@@ -77,9 +80,12 @@ class Layout:
             state = msgspec.json.decode((directory / "dev.json").read_bytes(), type=ClusterState)
         except FileNotFoundError:
             state = ClusterState(FORMAT, nodes or NODES * (datacenters or 1), port or CLIENT_PORT)
-            if datacenters is not None and datacenters > state.nodes:
-                raise StartError(f"{datacenters} data centres need at least as many nodes") from None
             if datacenters is not None and datacenters > 1:
+                if state.nodes < datacenters * replicas:
+                    raise StartError(
+                        f"{datacenters} data centres with {replicas} copies each need {datacenters * replicas} nodes: "
+                        "raise --nodes, or lower --replicas"
+                    ) from None
                 state.datacenters = {
                     each: DATACENTERS[(each - 1) * datacenters // state.nodes] for each in state.numbers
                 }

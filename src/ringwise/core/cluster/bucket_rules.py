@@ -14,6 +14,7 @@ N of bucket 0 is that of all buckets that have none of their own. A bucket that 
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 
 import msgspec
 from msgspec import structs
@@ -100,19 +101,19 @@ def is_label(label: str) -> bool:
     return is_name(label) or label in map(str, range(NUMBERED_BUCKETS))
 
 
-def create(document: Document, name: str, settings: Settings) -> Document | None:
+def create(document: Document, name: str, settings: Settings, waiting: Collection[str] = ()) -> Document | None:
     """Returns the next topology document, with a new bucket. Returns None if a bucket of that name already has these
     settings.
 
     Raises ChangeRefused if the name or the settings are invalid, the bucket exists with other rules, or there are too many
-    buckets.
+    buckets. `waiting` has the data centres whose nodes wait to join. N may name these, too, which lets them in (T7).
     """
     if not is_name(name):
         raise ChangeRefused(
             "a bucket's name has 1 to 64 of a-z, 0-9, '_', '-', '.', and begins with a letter; "
             f"the numbers 0 to {NUMBERED_BUCKETS - 1} are there already"
         )
-    _check_datacenters(document, settings.n)
+    _check_datacenters(document, settings.n, waiting, None)
     present = find(document, name)
     if present is not None:
         if _new_rules(present, settings) == present and settings.grouped in (None, is_grouped(present.number)):
@@ -190,17 +191,19 @@ def _with_own_slots(document: Document, rules: BucketRules, grouped: bool) -> Do
     return structs.replace(with_rules(document, [rules]), table=table, own_named=named)
 
 
-def change(document: Document, label: str, settings: Settings, is_empty: bool = False) -> Document | None:
+def change(
+    document: Document, label: str, settings: Settings, is_empty: bool = False, waiting: Collection[str] = ()
+) -> Document | None:
     """Returns the next topology document, in which the bucket with the name or number `label` has these settings.
 
     Returns None if the bucket has the settings already. Raises ChangeRefused if the bucket is unknown, or the settings are
-    invalid or cannot be applied now.
+    invalid or cannot be applied now. `waiting` is as for `create`.
 
     Some changes, such as a different storage engine, need an empty bucket. They raise NeedsEmpty unless `is_empty` is set.
     The caller sets `is_empty` after it has checked that the bucket has no keys.
     """
     rules = _existing(document, label)
-    _check_datacenters(document, settings.n)
+    _check_datacenters(document, settings.n, waiting, rules.n)
     changed = _new_rules(rules, settings)
     grouped = is_grouped(rules.number) if settings.grouped is None else settings.grouped
     regroups = grouped != is_grouped(rules.number)
@@ -258,12 +261,25 @@ def _with_other_copies(document: Document, rules: BucketRules, changed: BucketRu
     return with_planned_table(structs.replace(following, epoch=document.epoch), document.members)
 
 
-def _check_datacenters(document: Document, n: Copies | None) -> None:
+def _check_datacenters(document: Document, n: Copies | None, waiting: Collection[str], before: Copies | None) -> None:
+    """Raises ChangeRefused if `n` names a data centre that has neither members nor `waiting` nodes.
+
+    Nodes that wait may never join. So with them, `n` must leave the members as many copies as the N from `before` does, or
+    one copy if the bucket is new.
+    """
+    if not isinstance(n, dict):
+        return
     present = {member.dc for member in document.members if member.weight}
-    for datacenter in n if isinstance(n, dict) else ():
-        if datacenter not in present:
-            names = ", ".join(sorted(map(label_of, present)))
-            raise ChangeRefused(f"no member is in a data centre {label_of(datacenter)}; the members are in {names}")
+    names = ", ".join(sorted(map(label_of, present)))
+    needed = 1 if before is None else sum(copies_in(before, each) for each in present)
+    for datacenter in sorted(n.keys() - present):
+        label = label_of(datacenter)
+        if datacenter not in waiting:
+            raise ChangeRefused(f"no member is in a data centre {label}; the members are in {names}")
+        if sum(copies_in(n, each) for each in present) < needed:
+            raise ChangeRefused(
+                f"the nodes of {label} have not joined yet: first let them in with an N that also keeps the copies in {names}"
+            )
 
 
 def copies_decided_by(number: int) -> int:

@@ -326,6 +326,11 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         return {member.dc for member in self.members}
 
     @cached_property
+    def present_datacenters(self) -> set[str]:
+        """Returns `datacenters`, without those whose members have all been removed."""
+        return {member.dc for member in self.members if member.id not in self.former_ids}
+
+    @cached_property
     def users_by_name(self) -> dict[bytes, User]:
         return {user.name: user for user in self.users}
 

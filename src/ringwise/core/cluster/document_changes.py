@@ -69,7 +69,12 @@ def first_document(cluster: bytes, member: Member, buckets: Sequence[BucketRules
     return with_planned_table(empty, [member])
 
 
-def join(document: Document, member: Member, waiting: Sequence[Member] = ()) -> Document | None:
+def join(
+    document: Document,
+    member: Member,
+    waiting: Sequence[Member] = (),
+    check_datacenter: Callable[[], None] = lambda: None,
+) -> Document | None:
     """Returns the next topology document, in which the node `member` is a member at its present address.
 
     Returns None if nothing changes. A node without a name gets one here. That name is unique, because Paxos decides on the
@@ -77,6 +82,9 @@ def join(document: Document, member: Member, waiting: Sequence[Member] = ()) -> 
 
     A cluster is *forming* until its first write. A forming cluster admits the `waiting` nodes in the same document, because
     it has to assign all slots anew for each document.
+
+    `check_datacenter` is called for an additional member that nothing else keeps out. It raises ChangeRefused if the node's
+    data centre does not count yet, which the document alone cannot tell (applicants.py).
 
     A node may have the name of a member, but another id. It then claims to replace that member, whose data directory is lost.
     A forming cluster allows this if both have the same address, because the member's process cannot be running then.
@@ -109,6 +117,8 @@ def join(document: Document, member: Member, waiting: Sequence[Member] = ()) -> 
         raise ChangeRefused(f"{old.name} was removed, and its slots still move: wait for them", again=True)
     if old is None:
         _check_room(members, member)
+        _check_spelling(document, member.dc)
+        check_datacenter()
         members.append(member)
         if document.formed:
             return change_members(document, members)
@@ -252,13 +262,14 @@ def _replace(document: Document, old: Member, member: Member) -> Document:
 def _with_newcomers(document: Document, members: list[Member], waiting: Sequence[Member]) -> list[Member]:
     """Returns `members`, followed by those of the `waiting` nodes that can join the cluster without a conflict.
 
-    A node is left out if it is invalid, is a former member, finds no room in the cluster, or shares its id, name or address
-    with a member. Such a node gets its answer later, when `join` handles the node's own request.
+    A node is left out if it is invalid, is a former member, finds no room in the cluster, would be the first of its data
+    centre, or shares its id, name or address with a member. Such a node gets its answer later, when `join` handles the node's
+    own request.
     """
     for each in waiting:
         new = _with_name(msgspec.structs.replace(document, members=members), each)
         collides = any(old.id == new.id or old.name == new.name or old.address == new.address for old in members)
-        if not collides and new.id not in document.former_ids:
+        if not collides and new.id not in document.former_ids and any(old.dc == new.dc for old in members):
             with suppress(ChangeRefused):
                 _check(new)
                 _check_room(members, new)
@@ -272,6 +283,16 @@ def _check_room(members: Sequence[Member], newcomer: Member) -> None:
     if not newcomer.dc and all(other.dc for other in members):  # it would get a copy of all data
         names = " or ".join(sorted({other.dc for other in members}))
         raise ChangeRefused(f"all members name their data centre: start this node with --datacenter {names}")
+
+
+def _check_spelling(document: Document, datacenter: str) -> None:
+    """Raises ChangeRefused if `datacenter` is a new name that differs from that of a present data centre only in case (T7)."""
+    label = label_of(datacenter)
+    alike = sorted(name for name in map(label_of, document.present_datacenters) if name.casefold() == label.casefold())
+    if alike and label not in alike:
+        raise ChangeRefused(
+            f"data centre {label} differs from {alike[0]} only in case: start this node with --datacenter {alike[0]}"
+        )
 
 
 def _with_name(document: Document, member: Member) -> Member:

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from ringwise.core.cluster.document import Member, NodeId
 from ringwise.core.cluster.document_changes import MEMBERS_MAX
-from ringwise.core.cluster.paxos_messages import Join
+from ringwise.core.cluster.paxos_messages import Applicant, Join
 
 ASK_MS = 300.0  # between two requests
 PATIENCE_MS = 3_000.0  # with one seed, before the next is asked
@@ -46,6 +46,7 @@ class Joining:
         self._callers: Sequence[NodeId] = ()
         self._began_ms: float | None = None
         self._ask_ms = 0.0
+        self._refuser: NodeId = b""
         self._votes: dict[tuple[str, int], _Vote] = {}  # by address, so that a node that is emptied again counts once
 
     def observe(self, seeds: Sequence[NodeId], callers: Sequence[NodeId], now_ms: float) -> None:
@@ -75,7 +76,7 @@ class Joining:
 
         One request goes to a seed, which changes every few seconds. If this node is a seed itself, it also tries the cluster
         members that have connected to it. Once all seeds answer, a second request goes to the seed with the least id, as a
-        vote.
+        vote. The member that has last refused this node is always asked, so that it knows that this node still waits (T7).
 
         `nodes` is the number of processes on this host (`--processes`) for which the vote counts.
         """
@@ -89,8 +90,14 @@ class Joining:
             return []
         self._ask_ms = now_ms + ASK_MS
         attempt = int((now_ms - self._began_ms) / PATIENCE_MS)
-        receivers = {others[attempt % len(others)], *view[:1]} - {self._me}
-        return [(receiver, Join(member, view, nodes)) for receiver in sorted(receivers)]
+        receivers = {others[attempt % len(others)], *view[:1], *{self._refuser}.intersection(others)} - {self._me}
+        asking = (vote.request for vote in self._votes.values())
+        followers = [Applicant(each.member, each.nodes) for each in asking if each.member.dc == member.dc]
+        return [(receiver, Join(member, view, nodes, followers)) for receiver in sorted(receivers)]
+
+    def note_refusal(self, sender: NodeId) -> None:
+        """Records that the member `sender` has answered a request, but has not admitted this node."""
+        self._refuser = sender
 
     def count(self, request: Join, now_ms: float) -> None:
         """Records the Join request of another empty node as its vote on who founds the cluster."""

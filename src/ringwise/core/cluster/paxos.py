@@ -26,17 +26,21 @@ Invariants
 import random
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from math import inf
 
 import msgspec
 from xxhash import xxh3_64_digest
 
+from ringwise.core.cluster.applicants import Applicants
 from ringwise.core.cluster.document import BucketRules, Document, Member, NodeId, TopologyTooNew, epoch_of
 from ringwise.core.cluster.document_changes import ChangeRefused, first_document, join, raise_format
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.joining import Joining
 from ringwise.core.cluster.paxos_messages import (
     Accept,
     Accepted,
+    Applicant,
     Ballot,
     EpochReport,
     Join,
@@ -163,6 +167,7 @@ class Paxos:
         self.outbox: list[tuple[NodeId, PaxosMessage]] = []
         self.refused: JoinRefused | None = None  # the last answer to this node's own Join
         self.joining = Joining(me)  # until this node has a document
+        self.applicants = Applicants()  # from then on
         self._is_up = is_up
         self._rng = rng
         self._document = b""  # the present document, encoded
@@ -208,12 +213,12 @@ class Paxos:
         """Founds a cluster with the id `cluster`, by installing the cluster's first topology document. `member` describes
         this node.
 
-        `replicas` is the replication factor N. `others` are nodes that wait to join. Up to two of them are members from the
-        start, so that the cluster can go on if this node is lost. The remaining nodes join later.
+        `replicas` is the replication factor N. `others` are nodes that wait to join. Up to two of them in this node's data
+        centre are members from the start, so that the cluster can go on if this node is lost. The remaining nodes join later.
         """
         assert self.topology.document is None and member.id == self.me
         document = first_document(cluster, member, [BucketRules(n=replicas)])
-        for other in others[:2]:
+        for other in [each for each in others if each.dc == member.dc][:2]:
             with suppress(ChangeRefused):  # it asks again, and is then told why
                 document = join(document, other) or document
         self._install(document)
@@ -305,9 +310,13 @@ class Paxos:
             case Join() if self.topology.document is None and sender == message.member.id:
                 self.joining.count(message, now_ms)
             case Join():
-                self._admit(sender, message.member, now_ms)
+                self._admit(sender, message, now_ms)
             case JoinRefused():
                 self.refused = message
+                self.joining.note_refusal(sender)
+            case Applicant():
+                if sender in self.topology.members:
+                    self.applicants.note(message, now_ms)
             case Learn():
                 if self.topology.document is not None or self.joining.trusts(sender):
                     self._learn(sender, message, now_ms)
@@ -579,18 +588,23 @@ class Paxos:
 
     # -- admission of new members
 
-    def _admit(self, sender: NodeId, member: Member, now_ms: float) -> None:
+    def _admit(self, sender: NodeId, request: Join, now_ms: float) -> None:
         """Proposes to add `sender`, which has sent a Join request, to the cluster's members.
 
         When the proposal has ended, the sender gets the new document or a refusal. Further requests from the sender are
         ignored until then.
         """
+        member = request.member
         if sender != member.id:
             self.outbox.append((sender, JoinRefused("a node can ask to join for itself only", False)))
             return
         if sender in self._joining:
             return
         self._joining[sender] = member
+        asking = [*request.followers, Applicant(member, request.nodes)]
+
+        def change(document: Document) -> Document | None:
+            return self._join(document, member, partial(self.applicants.check, document, member, asking, now_ms))
 
         def answer(result: Document | ProposalFailed) -> None:
             del self._joining[sender]
@@ -599,13 +613,24 @@ class Paxos:
                 reason = result.reason
                 if result.again and document is not None and self.voters_up < document.majority():
                     reason = f"most voters are down, so no node can join: {START_MEMBERS}"
+                if result.again and document is not None and member.dc not in document.present_datacenters:
+                    self._share_applicants(asking, now_ms)
                 self.outbox.append((sender, JoinRefused(reason, result.again)))
             else:
                 self.outbox.append((sender, Learn(self._document)))
 
-        self.propose(lambda document: self._join(document, member), answer, now_ms)
+        self.propose(change, answer, now_ms)
 
-    def _join(self, document: Document, member: Member) -> Document | None:
+    def _share_applicants(self, applicants: Sequence[Applicant], now_ms: float) -> None:
+        """Records that these nodes wait for their data centre, and tells the members that are up, which its other nodes may
+        ask (T7).
+        """
+        for applicant in applicants:
+            if self.applicants.note(applicant, now_ms) and self.topology.allows(Format.SHARED_APPLICANTS):
+                others = [node for node in self.topology.members if node != self.me and self._is_up(node)]
+                self.outbox += [(node, applicant) for node in others]
+
+    def _join(self, document: Document, member: Member, check_datacenter: Callable[[], None]) -> Document | None:
         """Returns the next document, in which the node `member` is admitted to the cluster, or None if nothing changes.
 
         Raises ChangeRefused where `document_changes.join` does. It also refuses to replace a member that an operator has
@@ -615,7 +640,7 @@ class Paxos:
         needed = document.successor().format
         # T6: a node of an older version would have the whole document refused.
         waiting = [each for each in self._joining.values() if formats.get(each.id, needed) >= needed]
-        changed = join(document, member, waiting)
+        changed = join(document, member, waiting, check_datacenter)
         for node in set(document.lost).difference(changed.lost) if changed is not None else ():
             if self._is_up(node):
                 raise ChangeRefused(

@@ -1,6 +1,6 @@
 """The messages of Paxos (T3). paxos.py shows their order.
 
-Any message may be lost, doubled or late. Except for Join and JoinRefused, each one tells the epoch of its sender, so the receiver
+Any message may be lost, doubled or late. Except for those about joining, each one tells the epoch of its sender, so the receiver
 knows which of the two is behind.
 """
 
@@ -48,12 +48,20 @@ class EpochReport(msgspec.Struct, array_like=True, frozen=True, tag=38):
     ask: bool
 
 
+class Applicant(msgspec.Struct, array_like=True, frozen=True, tag=41):
+    """An empty node waits until its data centre counts (applicants.py). The member that it asks tells the other members."""
+
+    member: Member
+    nodes: int  # as in Join
+
+
 class Join(msgspec.Struct, array_like=True, frozen=True, tag=39):
     """An empty node asks to be admitted. If the receiver is empty too, this is a vote (joining.py)."""
 
     member: Member
     view: list[NodeId] = []  # the nodes at all its seeds, sorted; empty while one is silent
     nodes: int = 1  # the sender, and the processes of its host that will join through it
+    followers: list[Applicant] = []  # the empty nodes of its data centre that ask the sender to admit them
 
 
 class JoinRefused(msgspec.Struct, array_like=True, frozen=True, tag=40):
@@ -61,5 +69,5 @@ class JoinRefused(msgspec.Struct, array_like=True, frozen=True, tag=40):
     again: bool  # another try may succeed
 
 
-PaxosMessage = Prepare | Promise | Accept | Accepted | Rejected | Learn | EpochReport | Join | JoinRefused
+PaxosMessage = Prepare | Promise | Accept | Accepted | Rejected | Learn | EpochReport | Join | JoinRefused | Applicant
 Vote = Promise | Accepted | Rejected

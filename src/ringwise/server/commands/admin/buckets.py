@@ -65,6 +65,7 @@ def _bucket(call: Call | View, label: str) -> Node:
 @planned
 def rw_bucket(call: Call, action: bytes, *words: bytes) -> Value:
     document = document_of(call.node)
+    waiting = call.node.paxos.applicants.datacenters(document, call.node.now.now_ms)
     match action.upper(), words:
         case b"LIST", []:
             return [described(rules) for rules in _visible(call, document)]
@@ -75,11 +76,11 @@ def rw_bucket(call: Call, action: bytes, *words: bytes) -> Value:
         case b"CREATE", [name, *options]:
             label = printable(name)
             settings = _settings(call, options)
-            return _change(call, lambda document: buckets.create(document, label, settings), label)
+            return _change(call, lambda document: buckets.create(document, label, settings, waiting), label)
         case b"SET", [name, *options] if options:
             label = printable(name)
             settings = _settings(call, options)
-            return _change(call, partial(buckets.change, label=label, settings=settings), label)
+            return _change(call, partial(buckets.change, label=label, settings=settings, waiting=waiting), label)
         case b"DROP", [name]:
             label = printable(name)
             _decide(call, partial(buckets.drop, label=label), emptied=label)

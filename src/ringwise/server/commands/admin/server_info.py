@@ -38,7 +38,7 @@ from ringwise.server.execute.planned import planned
 from ringwise.server.execute.view import DONE
 from ringwise.server.jobs import LastBackups
 from ringwise.server.monitoring.hot_keys import NAMED_MAX
-from ringwise.server.node_interface import default_level, members_up
+from ringwise.server.node_interface import Node, default_level, members_up
 from ringwise.wire.replies import OK, Simple, Value, Verbatim
 
 
@@ -406,6 +406,18 @@ def _answer_info(call: Call, is_greeting: bool, names: set[str]) -> None:
     call.answer(Verbatim(text))
 
 
+def _join_waits(node: Node) -> dict[str, str]:
+    """Returns the fields of INFO that say what empty nodes wait for. A member has one for each data centre that does not
+    count yet (T7). An empty node has one with the cluster's last answer.
+    """
+    document = node.topology.document
+    refused = node.paxos.refused
+    if document is None:
+        return {} if refused is None else {"join_refused": refused.reason}
+    reasons = node.paxos.applicants.reasons(document, node.now.now_ms)
+    return {f"join_waits_{label_of(name)}": reason for name, reason in reasons.items()}
+
+
 def _bytes(name: str, size: int) -> dict[str, object]:
     """Returns two fields of INFO for a size: `name` with the bytes, and `name_human` with a text such as "1.50M", as in Redis."""
     human = float(size)
@@ -624,6 +636,7 @@ def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
             "lost_members": ",".join(topology.name_of(each) for each in topology.document.lost)
             if topology.document
             else "",
+            **_join_waits(node),
             "slot_moves_left": topology.document.moves_left() if topology.document else 0,
             "slot_moves_done": moves_made(topology.document) if topology.document else 0,
             "filling_members": ",".join(topology.name_of(each) for each in sorted(topology.bootstrapping)),
