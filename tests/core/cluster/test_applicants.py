@@ -2,17 +2,20 @@
 
 import pytest
 from msgspec import structs
-from tests.core.cluster.test_joining import World, without_placement
+from tests.core.cluster.founding import World, skip_placement
 
 from ringwise.core.cluster.applicants import REMEMBER_MS
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.formats import FORMAT_BEFORE
 from ringwise.core.cluster.paxos_messages import Applicant
 
-__all__ = ["without_placement"]
-
 EU = (0, 1, 2)
 WAIT_MS = 15_000  # Each node has asked each of its seeds by then.
+
+
+@pytest.fixture(autouse=True)
+def without_placement(monkeypatch):
+    skip_placement(monkeypatch)
 
 
 class Sites(World):

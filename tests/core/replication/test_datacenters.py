@@ -163,7 +163,10 @@ def test_a_data_centre_is_added_and_the_first_one_ends() -> None:
     for number in (3, 4, 5):
         world.us.append(world.start_empty(number, member_of(number, "us")))
         world.stores[number].sync_mode = "off"
-        world.ask_to_join(world.us[-1], world.eu[0])
+        world.ask_to_join(world.us[-1], world.eu[number % 3])
+        assert all(node.topology.spans_datacenters == (number == 5) for node in world.eu)
+    for node in world.us[:2]:
+        world.ask_to_join(node, world.eu[0])
     world.finish_moves(world.eu[0])
     assert world.holders(OLD) == set(world.nodes)
     assert all(node.bucket.default is LOCAL_BY_DEFAULT for node in world.nodes)
