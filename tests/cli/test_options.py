@@ -283,6 +283,12 @@ def test_no_room_for_so_many_ports(tmp_path: Path) -> None:
         Layout.open(tmp_path, 3, 65000)
 
 
+def test_no_data_centre_is_laid_out_that_would_wait_for_more_nodes(tmp_path: Path) -> None:
+    with pytest.raises(StartError, match="need 6 nodes: raise --nodes, or lower --replicas"):
+        Layout.open(tmp_path, 4, None, datacenters=2)
+    assert len(Layout.open(tmp_path, 4, None, datacenters=2, replicas=2).nodes()) == 4
+
+
 def ping(port: int) -> object:
     return NodeClient("127.0.0.1", port, Credentials()).call("PING")
 
