@@ -49,7 +49,7 @@ from ringwise.server.execute.participant_commands import ItemView
 from ringwise.server.execute.plan import PlanView
 
 GROUPS_MAX = 128 * 1024
-TOO_MANY_GROUPS = f"a script or a transaction may use {GROUPS_MAX} groups of keys; divide it"
+TOO_MANY_GROUPS = f"a script or a transaction may use {GROUPS_MAX} groups of keys; divide it, or send a plain pipeline"
 # Waiting items go to their leaseholders from this size on, so that no frame holds an event loop for long.
 UNSENT_BYTES_MAX = 1024 * 1024
 ITEM_BYTES = 1024  # Each item counts so much beside its words.

@@ -270,7 +270,8 @@ class OneStep:
             return failure
         if _DELETIONS.issuperset(self._names) and not self._messages:
             return Cut("a limit")
-        return CommandError(NOT_WHOLE.format(str(failure).removeprefix("Transaction discarded because ")))
+        reason = str(failure).removeprefix("Transaction discarded because ").partition(";")[0]
+        return CommandError(NOT_WHOLE.format(reason))
 
     def _read(self, view: PlanView, key: bytes, level: Level, names: set[bytes] | None) -> Known | None:
         view.needed = OWN_COPY
