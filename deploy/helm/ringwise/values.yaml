@@ -40,7 +40,7 @@ passwords:
 tls:
   existingSecret: ""  # with the keys tls.crt, tls.key and ca.crt, as cert-manager makes them
 
-# Any other option of `ringwise serve`, such as {sync: batch, cache-mb: 1024}.
+# Any other option of `ringwise serve`, such as {sync: periodic, cache-mb: 1024}.
 options: {}
 listen: 0.0.0.0  # "::" in a cluster with IPv6
 clusterDomain: cluster.local

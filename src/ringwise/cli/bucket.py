@@ -50,8 +50,8 @@ def _rules[F: Callable[..., object]](command: F) -> F:
             type=click.Choice(["agreed", "ordered"]),
             help="How many copies must answer SET NX and scripts that write. With 'agreed', these commands need a "
             "majority of the key's copies, which makes them safe for locks. With 'ordered', they need only as many "
-            "copies as their consistency level asks for, which suits sessions and caches. Only an empty bucket can "
-            "go back to 'agreed'.",
+            "copies as their consistency level asks for, and so do pops and transactions, which suits sessions "
+            "and caches. Only an empty bucket can go back to 'agreed'.",
         ),
         click.option(
             "--atomic/--no-atomic",

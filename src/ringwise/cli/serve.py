@@ -435,7 +435,7 @@ PORT = click.IntRange(1, 65535)
     "--multi/--no-multi",
     default=True,
     show_default=True,
-    help="Whether the node accepts MULTI. A MULTI is not always atomic: during a partition, for example, it may "
+    help="Whether the node accepts MULTI. Where availability is chosen, as at the level one, a MULTI may "
     "run as several transactions. --no-multi rules that out by refusing every MULTI.",
 )
 @click.option(

@@ -343,8 +343,8 @@ TABLE = CommandTable((
     _row("evalsha_ro", -3, "readonly movablekeys noscript", NO_KEYS, scripts.evalsha.variant(read_only=True),
          "Does what EVALSHA does, and refuses writes", find_keys=_OF_SCRIPT),
     _row("exec", 1, ABOUT, NO_KEYS, exec.exec_,
-         "Runs the commands since MULTI as one transaction. Without WATCH, it may split them into pieces that can "
-         "fail separately, for example during a partition"),
+         "Runs the commands since MULTI as one transaction, or refuses them. Where availability is chosen, it may "
+         "split them into pieces that can fail separately"),
     _row("exists", -2, "readonly fast", ALL_KEYS, strings.exists, "Returns how many of the keys exist"),
     _row("expire", -3, "write fast", ONE_KEY, expiry.expire, "Sets the time to live in seconds: key seconds [NX | XX | GT | LT]"),
     _row("expireat", -3, "write fast", ONE_KEY, expiry.expire.variant(unit=EXAT), "Sets the expiry as a Unix time in seconds"),
@@ -455,9 +455,9 @@ TABLE = CommandTable((
     _row("monitor", 1, "admin noscript loading stale", NO_KEYS, monitor.monitor,
          "Shows the commands of this node's clients as they arrive", barrier=True),
     _row("move", 3, "write fast", ONE_KEY, copy.move,
-         "Copies a key to another bucket, unless it exists there, and then deletes the original. The two steps are "
-         "not atomic"),
-    _row("mset", -3, "write denyoom", PAIRS, strings.mset, "Sets several keys; those of one group atomically"),
+         "Is refused by default; use COPY with DB, and then DEL. Where availability is chosen, it copies a key to "
+         "another bucket, and then deletes the original"),
+    _row("mset", -3, "write denyoom", PAIRS, strings.mset, "Sets several keys"),
     _row("msetnx", -3, "write denyoom", PAIRS, strings.set_all_new,
          "Sets several keys, if none of them exists"),
     _row("multi", 1, FREE, NO_KEYS, multi.multi,
@@ -491,8 +491,8 @@ TABLE = CommandTable((
          "Every owner serves reads without MOVED"),
     _row("readwrite", 1, FREE, NO_KEYS, partial(connection.readonly, reads_replicas=False), "Ends READONLY"),
     _row("rename", 3, "write", (1, 2, 1), copy.rename,
-         "Renames a key. If that cannot be atomic, as during a partition, it first copies the key and then deletes "
-         "the old name"),
+         "Renames a key atomically. Where availability is chosen, it may first copy the key and then delete the old "
+         "name"),
     _row("renamenx", 3, "write fast", (1, 2, 1), copy.rename_new,
          "Does what RENAME does, unless the destination exists"),
     _row("reset", 1, HANDSHAKE, NO_KEYS, connection.reset, "Makes this connection as good as new", barrier=True),

@@ -18,8 +18,8 @@ NEVER: dict[str, str] = {
     "swapdb": "would have to swap two buckets at the same moment on all nodes",
     **dict.fromkeys(("bgrewriteaof", "bgsave", "lastsave"), _DISK),
     "waitaof": (
-        "waits for Redis's append-only file, which Ringwise does not have; with `--sync batch`, a node confirms a "
-        "write only when it is on its disk"
+        "waits for Redis's append-only file, which Ringwise does not have; by default, a node confirms a write "
+        "only when it is on its disk"
     ),
     "module": "loads compiled code into the node, which Ringwise does not do",
     "shutdown": "would let any client stop a node; send SIGTERM to its process, or `ringwise dev stop N`",
