@@ -93,15 +93,13 @@ class StoreConfig:
     """The settings of a store. Sizes are in bytes."""
 
     sync_mode: SyncMode = "periodic"
-    syncs_caches: bool = (
-        True  # Sync mode `batch` holds for `memory` buckets, too. Otherwise these are synced periodically.
-    )
     memtable_bytes: int = 256 * MEBIBYTE  # larger flushes make fewer SSTables to compact, and a longer replay
     cache_bytes: int = 256 * MEBIBYTE
     segment_bytes: int = 64 * MEBIBYTE  # the log is cut by whole segments
     removed_rows: int = 100_000  # cause a flush even if the memtable has room, because it frees memory and log
     cold_queue_max: int = 100_000  # operations that wait for the disk; further ones are refused at once
     scrub_interval_ms: int = 86_400_000  # from the end of a pass of the scrub to the next one
+    syncs_caches: bool = True  # Sync mode `batch` holds for `memory` buckets, too.
 
 
 class Store(Records, StoreLog):

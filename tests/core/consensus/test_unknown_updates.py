@@ -105,9 +105,10 @@ def test_the_write_of_a_dead_leaseholder_hides_no_set_that_was_read_since(update
 
 
 @pytest.mark.parametrize("race", [each for each in RACES if each != "EVAL"])
-def test_without_a_majority_it_goes_on_at_quorum_and_is_refused_at_strong(race):
+def test_without_a_majority_it_is_refused_unless_availability_is_chosen(race):
     first, _, update, _ = (line.replace(" KEY", " k") for line in RACES[race])
     scene = Scene(5, FAST)
     assert played(scene, f"a> RW.AT all {first}", "cut bc", "tick 100")
     assert played(scene, f"a> {update}", "tick 3000") == ["a< -NOQUORUM"]
-    assert scene.command("a>", update) == ["a< " + replies(first, update)[1]]
+    assert scene.command("a>", update) == ["a< -NOQUORUM"]
+    assert scene.command("a>", "RW.AT local_quorum", update) == ["a< " + replies(first, update)[1]]

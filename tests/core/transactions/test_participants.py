@@ -67,7 +67,7 @@ def test_very_many_groups_take_several_frames(scene):
     keys = [f"key{at}" for at in range(450)]
     output = scene.command("b>", script(COUNT_ALL, *keys)) + scene.command("tick", "100")
     assert {*messages(output)} == {*TWO_ROUND_TRIPS, "b>a Write"} and output.count("b>a LockGroups") == 4
-    assert scene.command("c>", "EXISTS", *keys) == ["c< 450"]
+    assert scene.command("c>", "EXISTS", *keys)[-1] == "c< 450"
     assert not any(node.step_acceptor.pending_slots() or node.granter.names for node in scene.nodes)
 
 

@@ -58,6 +58,7 @@ def test_the_voter_is_told_whether_it_may_lack_the_changes(fault, may_lack):
 @pytest.mark.parametrize(("level", "disk"), [("linearizable", "stick b"), ("quorum", "disk a slow")])
 def test_a_transaction_that_waits_for_disks_keeps_its_voter_and_renews_its_lease(level, disk):
     scene = Wiretap()
+    scene.node("a").store.sync_ms = 300.0
     assert not scene.play("stall b>a StepVote", disk, f"a> RW.CONSISTENCY {level}; {TRANSACTION}", "sync a", "tick 600")
     (locks,) = scene.sent("a>b", LockGroups)
     assert {ballot for each in scene.sent("a>b", RenewGroups) for ballot in each.ballots} == {locks.ballot}

@@ -229,7 +229,7 @@ def test_a_bucket_is_grouped_while_it_is_empty():
     assert sorted(ask("KEYS *")) == ["a", "b"]
     assert "cannot be linearizable" in ask("RW.BUCKET SET 1 LEVEL linearizable")
     assert "grouped" not in ask("FLUSHDB; RW.BUCKET SET 1 GROUPED no")
-    assert "--grouped" in ask("EVAL return%20redis.call('dbsize') 0")
+    assert ask("MSET a 1 b 2; EVAL return%20redis.call('dbsize') 0") == 2
     assert "bucket 0" in ask("RW.BUCKET SET 0 GROUPED yes")
     assert ask("RW.BUCKET CREATE jobs GROUPED yes; SELECT jobs; MSETNX a 1 b 2") == 1
     assert ask("COPY a a DB 2; SELECT 2; GET a") == "1"

@@ -9,6 +9,7 @@ import pytest
 from tests.server.fake import Connection
 from tests.server.racing import Grouped, says
 
+from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.config import NodeConfig
 from ringwise.core.consensus.agreement import Agreement
 from ringwise.core.data.collections import amending, building, collection_sync, tree
@@ -23,7 +24,7 @@ from ringwise.core.fibers import Cancelled, wait
 from ringwise.core.leases.mutex import Mutexes
 from ringwise.core.operations.copy_sources import source_in
 from ringwise.core.operations.large_copy import NOT_STAGED, content_of
-from ringwise.core.transactions import orders
+from ringwise.core.transactions import orders, participant
 from ringwise.core.transactions.coordinator import Attempt
 from ringwise.core.transactions.leaseholders import Leaseholders
 from ringwise.core.transactions.participant import Participant
@@ -68,6 +69,7 @@ def small_parts(monkeypatch):
     with small_trees(200), monkeypatch.context() as patch:
         patch.setattr(tree, "CHILDREN_MAX", 8)
         patch.setattr(collection_sync, "SENT_WHOLE_MAX", 2_000)
+        patch.setattr(participant, "SENT_WHOLE_MAX", 2_000)
         patch.setattr(building, "CHUNK_BYTES", 1_500)
         patch.setattr(building, "RUN_BYTES", 3_000)
         patch.setattr(large_copies, "FROM_BYTES", 1_000)
@@ -284,7 +286,8 @@ def test_a_rename_whose_last_request_is_lost_begins_again(monkeypatch):
 
 @pytest.fixture
 def in_several_steps(small_parts):
-    """As without a majority."""
+    """As without a majority, where availability is chosen."""
+    small_parts.setattr(Bucket, "prefers_availability", lambda *_: True)
     small_parts.setattr(shapes, "moves_across", lambda _call: False)
 
 
@@ -310,6 +313,7 @@ def before_step(cluster, monkeypatch, name, line):
 
     with monkeypatch.context() as patch:
         patch.setattr(PlanView, "step", held_step)
+        patch.setattr(Bucket, "prefers_availability", lambda *_: True)
         patch.setattr(shapes, "moves_across", lambda _call: False)
         node = next(each for each in cluster.nodes if each not in cluster.owners_of("b"))
         client = cluster.client(node).start(says("RENAME a b"))
@@ -323,6 +327,7 @@ def before_step(cluster, monkeypatch, name, line):
 @pytest.mark.parametrize("name", TYPES)
 @pytest.mark.parametrize("is_one_step", [False, True])
 def test_the_changes_of_a_busy_source_follow_to_the_target(name, level, is_one_step, monkeypatch):
+    monkeypatch.setattr(Bucket, "prefers_availability", lambda *_: not is_one_step)
     monkeypatch.setattr(shapes, "moves_across", lambda _call: is_one_step)
     cluster, (make, read, _) = Copies("plain"), TYPES[name]
     cluster.ask(f"RW.AT {level} {make}")
@@ -631,7 +636,7 @@ def test_a_transaction_refuses_a_large_copy_whole():
 
 def test_a_key_moves_into_a_bucket_and_gets_its_time_to_live():
     cluster = Copies("plain", rules="TTL 500")
-    assert cluster.ask(f"SELECT 0;{BOARD};MOVE a 1") == 1
+    assert cluster.ask(f"SELECT 0;{BOARD};RW.AT local_quorum MOVE a 1") == 1
     assert (
         cluster.ask("ZCARD a") == COUNT and 490 < cluster.ask("TTL a") <= 500 and cluster.ask("SELECT 0;EXISTS a") == 0
     )
@@ -656,8 +661,9 @@ def test_a_small_operand_is_looked_up_in_a_large_one(monkeypatch):
             "ZRANGESTORE t a 0 1;ZRANGE t 0 -1": ["m0", "m100"],
         }.items():
             assert cluster.ask(line, node) == reply, line
+            assert max(walked, default=0) < COUNT // 10, line
         assert cluster.ask("SINTER few a", node).startswith("-WRONGTYPE")
-    assert max(walked) < COUNT // 10
+    assert walked
 
 
 def test_a_large_operand_is_of_one_moment():

@@ -54,6 +54,7 @@ def test_each_node_of_the_side_replies_as_a_healthy_cluster(story, key):
         cluster = Racing(count, seed)
         cluster.client()(first)
         client = cluster.client(split(cluster)[number])
+        client("RW.CONSISTENCY local_quorum")  # It chooses availability.
         assert list(map(client, lines)) == expected, seed
         heal(cluster)
         assert cluster.client(cluster.owners[0])(lines[-1]) == expected[-1], seed

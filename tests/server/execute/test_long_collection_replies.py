@@ -126,7 +126,7 @@ def test_a_reply_that_has_to_be_whole_is_refused_before_it_is_read(monkeypatch):
         ):
             leaves.clear()
             assert " 200000 " in str(cluster.ask(line, node)) and len(leaves) < 10, line
-        assert " 200000 " in cluster.ask("MULTI; LRANGE {k}l 1 -1; GET other; EXEC", node)[0]
+        assert " 200000 " in cluster.ask("MULTI; LRANGE {k}l 1 -1; GET other; EXEC", node)
         assert cluster.ask("MULTI; LRANGE {k}l 0 79; GET other; EXEC", node)[0] == NAMES[:80]
         assert 0 < len(cluster.ask("SSCAN {k}s 0 COUNT 999", node)[1]) < 10
         assert len(cluster.ask("SMEMBERS {k}s", node)) == 150

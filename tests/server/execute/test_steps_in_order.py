@@ -311,7 +311,8 @@ def test_a_step_that_fails_ends_its_mutex():
     ask = cluster.client()
     outside = script("return redis.call('get', 'other')", "k")
     assert ask(f"WATCH k; MULTI; {outside}; PUBLISH news x; EXEC").startswith("-CROSSSLOT")
-    assert ask(f"MULTI; {outside}; PUBLISH news x; EXEC")[1] == 0
+    assert ask(f"MULTI; {outside}; PUBLISH news x; EXEC").startswith("-CROSSSLOT")
+    assert ask(f"RW.CONSISTENCY local_quorum; MULTI; {outside}; PUBLISH news x; EXEC")[1] == 0
     cluster.until(lambda: not any(node.mutexes.queues for node in cluster.nodes))
 
 

@@ -166,7 +166,7 @@ def test_a_chain_of_stale_copies_takes_three_runs(behind, commands):
     scene, text = Scene(3, FAST), "local at = 0 for _ = 1, 30 do at = redis.call('GET', 'k' .. at) or 1 end return at"
     scene.command("b>", script(text))
     scene.command("drop", f"c>{behind}", "Write")
-    scene.command("c>", "MSET", *[f"k{at} {at + 1}" for at in range(30)])
+    scene.command("c>", "; ".join(f"SET k{at} {at + 1}" for at in range(30)))
     commands.clear()
     assert scene.command("b>", script(text)) == ["b< 30"] and len(commands) == 3 * 30
 

@@ -18,7 +18,7 @@ from ringwise.server.connection.waves import Waves
 FORMS = {
     "a MULTI": "MULTI; {}; EXEC",
     "a pipeline": "PING; {}",
-    "a MULTI in pieces": "MULTI; {}; SELECT 0; GET a; GET b; EXEC",
+    "a MULTI in pieces": "RW.CONSISTENCY local_quorum; MULTI; {}; GET a; GET b; EXEC",
 }
 
 
@@ -140,10 +140,12 @@ def test_a_pipeline_has_the_replies_of_its_commands_one_by_one(seed):
     assert piped.output == b"".join(alone.send(encoded(line)) for line in lines)
 
 
-def test_a_linearizable_command_marks_no_other_key():
+@pytest.mark.parametrize(("conditions", "is_whole"), [("agreed", True), ("ordered", False)])
+def test_a_linearizable_command_marks_another_key_only_to_keep_its_multi_whole(conditions, is_whole):
     cluster = Racing()
+    cluster.client()(f"RW.BUCKET SET 0 CONDITIONS {conditions}")
     assert cluster.client()("MULTI; RW.AT linearizable SET x 1; SET y 1; EXEC") == ["OK", "OK"]
-    assert [*map(cluster.is_linearizable, "xy")] == [True, False]
+    assert [*map(cluster.is_linearizable, "xy")] == [True, is_whole]
 
 
 def test_a_script_can_be_loaded_and_called():
@@ -173,7 +175,8 @@ def test_the_cluster_port_refuses_in_a_multi_what_it_refuses_alone(line, others,
     monkeypatch.setattr(Session, "on_cluster_port", True)
     ask = Racing(5).client()
     assert ask(line).startswith("-CROSSSLOT")
-    *counts, refusal = ask(f"MULTI; {others}; {line}; EXEC")
+    assert ask(f"MULTI; {others}; {line}; EXEC").startswith("-CROSSSLOT")
+    *counts, refusal = ask(f"RW.BUCKET SET 0 CONDITIONS ordered; MULTI; {others}; {line}; EXEC")
     assert counts == [1, 1] and str(refusal).startswith("-CROSSSLOT")
     assert ask("EXISTS x y") == 0
 
@@ -191,7 +194,7 @@ def test_a_cut_for_a_command_across_slots_is_not_blamed_on_a_limit(monkeypatch):
     monkeypatch.setattr(Session, "on_cluster_port", True)
     reasons = []
     monkeypatch.setattr(Clients, "note_cut", lambda _self, _address, reason: reasons.append(reason))
-    Racing(5).client()("MULTI; INCR a; INCR b; MSETNX x 1 y 1; EXEC")
+    Racing(5).client()("RW.BUCKET SET 0 CONDITIONS ordered; MULTI; INCR a; INCR b; MSETNX x 1 y 1; EXEC")
     assert reasons == ["a command cannot be in a transaction"]
 
 
@@ -222,5 +225,5 @@ def test_only_the_first_multis_of_a_partition_wait_for_their_majority(name, path
     scene = Scene(5, FAST)
     scene.command("cut", paths)
     assert scene.command(f"{name}>", tagged_multi("x")) + scene.command("tick", FAST.request_timeout_ms - 50) == []
-    assert scene.command("tick", 150) == [f"{name}< [-NOQUORUM, 1]"]
-    assert scene.command(f"{name}>", tagged_multi("y")) == [f"{name}< [-NOQUORUM, 1]"]
+    assert scene.command("tick", 150) == [f"{name}< -NOQUORUM"]
+    assert scene.command(f"{name}>", tagged_multi("y")) == [f"{name}< -NOQUORUM"]

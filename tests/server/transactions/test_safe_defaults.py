@@ -78,6 +78,9 @@ DECIDING = [
     ("RPUSH k job", "BLPOP k 1"),
     ("RPUSH k job", "BLPOP {k}other k 1"),
     ("RPUSH k job", "MULTI; LPOP k; LLEN k; EXEC"),
+    ("RPUSH k job", "MULTI; LRANGE k 0 0; LTRIM k 1 -1; EXEC"),
+    ("SET k job", "MULTI; GET k; DEL k; EXEC"),
+    ("SET {k}a 1", "MULTI; GET {k}a; GET {k}b; EXEC"),
     ("SADD k job", "SPOP k"),
     ("ZADD k 1 job", "ZPOPMIN k"),
     ("SET k job", "GETDEL k"),
@@ -134,6 +137,13 @@ def test_whoever_has_chosen_availability_pops_and_runs_a_multi_on_the_smaller_si
     assert cluster.ask("c", f"{level}; LPOP k") == "job"
     assert cluster.ask("c", f"{level}; MULTI; INCR k; INCR {other}; EXEC") == [1, 1]
     assert cluster.ask("c", f"{level}; MSET k 5 {other} 5") == "OK"
+
+
+def test_two_healthy_data_centres_take_a_value_once_with_a_multi():
+    cluster = TwoSites()
+    cluster.ask(cluster.eu, "SET k job")
+    cluster.do("tick 100")
+    assert sorted(cluster.ask_both("MULTI; GET k; DEL k; EXEC"), key=str) == [["job", 1], [None, 0]]
 
 
 def test_two_healthy_data_centres_take_a_job_once():

@@ -155,10 +155,9 @@ class Bucket:
         return not (level is QUORUM or level.is_default or level.has_majority(self.copies))
 
     def agreed(self, level: Level) -> Level:
-        """Returns the consistency level of a request that cannot merge, if its client has asked for `level`. It needs a
-        majority of all owners, unless availability was chosen (R23).
+        """Returns the consistency level of a step that cannot merge, if its client has asked for `level`. That is a level with
+        a majority of all owners and without fallback nodes, unless availability was chosen (R23).
         """
-        # hot path
         if not level.sloppy or self.prefers_availability(level):
             return level
         return RAISED_DEFAULT if level.is_default else RAISED_QUORUM

@@ -21,6 +21,7 @@ class Format(IntEnum):
     GROUP_SUFFIXES = 18  # 0.10.0: the key of a receipt may name its group at its end, instead of by a hash tag (R19)
     EVICTION_MARKS = 18  # 0.10.0: nodes store and tell each other up to which stamp a cache has evicted (S7)
     PROVED_PASSWORDS = 18  # 0.10.0: members have a password in common, and prove it inside TLS, too (P1)
+    QUERY_ITEMS = 18  # 0.10.0: a transaction asks the leaseholder of a large collection for a part of it (R17)
     SHARED_APPLICANTS = 18  # 0.10.0: members tell each other of the nodes that wait for their data centre (T7)
 
 

@@ -162,7 +162,7 @@ class EventRoutes(NodeProtocol):
         if not bucket.has_events or step.is_check:
             self._updates.run(key, step, level, sink, index, bucket)
             return
-        if level.is_default and step.decides and step.needs_majority:  # The owner could not tell it from a chosen one.
+        if level.is_default and step.needs_majority:  # The owner could not tell it from a chosen one.
             level = bucket.agreed(level)
         again = partial(self._run, key, step, level, sink, index, bucket)
         if self._order.held_back and self._order.follows_held(key, bucket, again):

@@ -13,7 +13,7 @@ from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consistency import level_named
 from ringwise.core.data.merging.linearizable import is_linearizable, needs_conversion
 from ringwise.core.data.record import memory_size_of
-from ringwise.core.errors import Failure
+from ringwise.core.errors import Failure, OverLimit
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.group import Aborted, WorkingCopies
@@ -21,6 +21,7 @@ from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.transactions.orders import Conflict, Terms
 
 KEYS_AT_ONCE = 250  # So many keys are loaded together.
+HELD_BYTES_MAX = 256 * 1024 * 1024  # A participant keeps what it has loaded from the disk in memory until it ends.
 FIRST_AT_ONCE = 8  # So many are loaded first, when nothing is known of their sizes.
 
 
@@ -43,6 +44,7 @@ class OwnCopies(WorkingCopies):
         self._shared = shared
         self._keys = keys
         self._repair = repair
+        self._loaded_bytes = 0
         self._repairs_all = terms.repairs
         self.rows: dict[bytes, tuple[int, bytes, bytes]] = {}  # Each key has its slot, its row key and its record.
         self.working_copies: dict[bytes, WorkingCopy] = {}
@@ -87,7 +89,7 @@ class OwnCopies(WorkingCopies):
 
         The method first calls `repair` if the transaction's coordinator has asked for that. It also does so if a record has
         the format of release 0.4.0, because only a Paxos round may convert that format (R7). Raises Conflict if a record
-        still has the old format afterwards.
+        still has the old format afterwards, and OverLimit beyond HELD_BYTES_MAX.
         """
         rows = [(self.bucket.slot_of(key), self.bucket.row_key(key)) for key in keys]
         loader = self._shared.loader
@@ -98,7 +100,10 @@ class OwnCopies(WorkingCopies):
             raise Conflict
         for key, row, record in zip(keys, rows, records, strict=True):
             self.rows.setdefault(key, (*row, record))
-        return sum(map(memory_size_of, records))
+        self._loaded_bytes += (size := sum(map(memory_size_of, records)))
+        if self._loaded_bytes > HELD_BYTES_MAX:
+            raise OverLimit(f"a transaction may load {HELD_BYTES_MAX} bytes from the disk of one node; divide it")
+        return size
 
     def open(self, key: bytes, changes: bool) -> WorkingCopy:
         # hot path

@@ -18,7 +18,8 @@ FETCH, RUN, PROMISE, LOCK, CHECK, PLACE, DECIDE, STEP_ASIDE, COMMIT = range(9)
 
 # An item is a command on one group, or a read or an operation of a command on several. It has a kind and words.
 # SOURCE is a RECORD, but of a large collection it gets the outline, and the coordinator fetches the rest.
-LINE_2, LINE_3, OPERATION, OUTLINE, RECORD, FINGERPRINT, SOURCE = range(7)
+# QUERY has a key, the name of a function in server/execute/queries.py, and its further arguments.
+LINE_2, LINE_3, OPERATION, OUTLINE, RECORD, FINGERPRINT, SOURCE, QUERY = range(8)
 Item: TypeAlias = tuple[int, tuple[bytes | int, ...]]
 # The reply to an item that is no line begins with VALUE, unless it is an error. Any item may meet a limit.
 VALUE, OVER_LIMIT = b"=", b"?"

@@ -18,11 +18,11 @@ from math import inf
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.fast_path import FastPath
 from ringwise.core.consensus.inquiry import Inquiry
-from ringwise.core.consensus.key_queue import GRANT, NOTHING, Ending, KeyQueue, Waiting
+from ringwise.core.consensus.key_queue import AGAIN, GRANT, NOTHING, Ending, KeyQueue, Waiting
 from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consensus.proposer import Proposers, Resolve
 from ringwise.core.consensus.short_cut import ShortCut
-from ringwise.core.consistency import EVERYWHERE
+from ringwise.core.consistency import EVERYWHERE, MAJORITY
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.errors import (
     Abandoned,
@@ -219,8 +219,26 @@ class Leaseholder(NodeProtocol):
         if not is_granted:
             self._begin(queue)
             return
+        if not lease.owners and self._refuses_without_majority(queue):
+            self._end_attempt(queue, AGAIN)
+            return
         queue.start(lease.level)
         Attempt(self._means, queue, lease, queue.key, queue.slot, queue.row_key, queue.bucket, lease.level).begin()
+
+    def _refuses_without_majority(self, queue: KeyQueue) -> bool:
+        """Refuses the waiting steps that need the majority which the queue's lease has not found (R23). Returns whether there
+        were any.
+        """
+        level = queue.lease.level
+        if queue.bucket.agreed(level) is level:
+            return False
+        refused = [each for each in queue.waiting if each.level is level and each.step.needs_majority]
+        queue.drop(refused)
+        replicas = self._topology.in_scope(self._topology.owner_set[queue.slot], EVERYWHERE)
+        failure = QuorumNotReached(replicas.needed(MAJORITY), 1 + len(self._peers.up(replicas.serving)))
+        for each in refused:
+            each.refuse(failure)
+        return bool(refused)
 
     def _end_attempt(self, queue: KeyQueue, ending: Ending) -> None:
         """Handles the end of an attempt: releases or keeps the lease, answers the attempt's steps, and goes on with the next

@@ -86,8 +86,7 @@ class Updates(NodeProtocol):
         if self._forming.holds_writes:
             self._forming.wait(partial(self.run, key, step, level, sink, index, bucket), sink, index)
             return
-        decides = step.decides
-        if decides and level.sloppy and step.needs_majority:
+        if level.is_default and step.needs_majority:  # At `quorum`, the leaseholder refuses it if need be.
             level = bucket.agreed(level)
         slot = bucket.slot_of(key)
         row_key = bucket.heads[len(key)] + key
@@ -119,6 +118,7 @@ class Updates(NodeProtocol):
             self._loader.load(slot, row_key, again, partial(sink.failed, index))
         else:
             barrier = None
+            decides = step.decides
             if self._write_barriers.is_on and not (is_synced or step.name in PASS_LOCKS):
                 barrier = self._write_barriers.join(slot, level, bucket)
                 decides |= barrier is not None and is_strict(level)

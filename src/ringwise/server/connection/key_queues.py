@@ -20,7 +20,6 @@ from ringwise.server.connection.reply_batch import ReplyBatch
 from ringwise.server.connection.waves import DELETES
 from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.function import Function
-from ringwise.server.execute.groups import wants_one_moment
 from ringwise.server.execute.shared_step import COMMANDS_MAX, shared_step
 from ringwise.wire.resp import Request
 
@@ -44,12 +43,10 @@ def keys_to_queue(client: Client, table: CommandTable, line: Request) -> list[by
     """Returns the distinct keys of a write that can wait in the queues of its keys, while later commands pass it.
 
     Returns an empty list for a command that cannot be queued, such as a read, a transaction, a blocking pop, a script that
-    may use any key, or a write in a grouped bucket. Only a deletion that goes key by key may have several keys.
+    may use any key, or a write in a grouped bucket. Only a deletion may have several keys.
     """
+    (command, line) = table.innermost(line)
     bucket = client.node.bucket
-    (command, inner) = table.innermost(line)
-    may_be_transaction = bucket.rules.atomic or inner is not line or wants_one_moment(bucket, client.level)
-    line = inner
     if command is None or not command.role or bucket.grouped:
         return []
     if command.barrier or "blocking" in command.flags:
@@ -59,7 +56,7 @@ def keys_to_queue(client: Client, table: CommandTable, line: Request) -> list[by
     if command.handler.may_use_any_key(client.node, table, line):
         return []
     keys = command.keys_of(line)
-    most = COMMANDS_MAX if command.role == DELETES and not may_be_transaction else 1
+    most = COMMANDS_MAX if command.role == DELETES else 1
     return [*dict.fromkeys(keys)] if len(keys) <= most and all(keys) else []
 
 

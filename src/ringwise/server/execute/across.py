@@ -168,8 +168,11 @@ def run_across(view: PlanView, step: Lines) -> Result:
     call = view.call
     bucket = view.bucket
     batches = view.node.transactions.batches
-    call.hold_back_others()
-    wait(partial(call.client.replies.after_earlier, call.batch, call.index))
+    if not step.is_lone:
+        call.hold_back_others()
+        wait(partial(call.client.replies.after_earlier, call.batch, call.index))
+    elif step.writes:
+        view.hold_keys()
     member = view.at_length(_Member, view, step)
     size = max(len(step.lines), len(member.named))
     may_share = size <= SIZE_MAX // 4 and not (step.copies or member.skips_own)

@@ -26,7 +26,7 @@ from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import paced, paced_if_many
 from ringwise.core.transactions.coordinator import Attempt
 from ringwise.core.transactions.listings import Listing
-from ringwise.core.transactions.orders import FINGERPRINT, LINE_2, LINE_3, OPERATION, Item
+from ringwise.core.transactions.orders import FINGERPRINT, LINE_2, LINE_3, OPERATION, QUERY, Item
 from ringwise.server.commands.key_events import kinds_of_changes
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
@@ -248,6 +248,9 @@ class AcrossView(GroupView, kw_only=True):
 
     def fetch_outlines(self, keys: Sequence[bytes]) -> None:
         self._fetch(keys, is_whole=False)
+
+    def ask_leaseholder(self, key: bytes, name: bytes, arguments: Sequence[bytes]) -> bytes:
+        return value_in(self.run_items([([key], (QUERY, (key, name, *arguments)), False)])[0])
 
     def _operate[T](self, operation: Callable[..., T], given: Sequence[tuple[Any, ...]]) -> list[T]:
         """Applies an operation of core/operations to several keys, at their participants, and returns its result for each.

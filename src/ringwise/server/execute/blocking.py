@@ -88,8 +88,7 @@ class _Try(Call):
         """Takes over a pop that too few owners have acknowledged, and returns whether it has done so. It then calls `deliver`
         once enough owners have the change, so that the popped members are not lost in an error.
 
-        This applies only at sloppy levels. These allow both sides of a partition to pop one element, which the other side may
-        do meanwhile.
+        This applies only at sloppy levels, where a client would rather wait than lose what was popped.
         """
         if is_held := self.batch.takes and self.level.sloppy:
             self._confirm([key for key in self.batch.keys if self._is_owner(key)], deliver)

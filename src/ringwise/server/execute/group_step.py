@@ -63,6 +63,7 @@ class Task(Struct, array_like=True, gc=False):
     is_pipeline: bool = False  # the lines only share the step, and run one by one if it is refused (shared_step.py)
     user: bytes = b""  # whose rights its scripts have, unless they may do everything (P5)
     is_full: bool = False  # the bucket refused growth when the step began (S11, S12)
+    is_whole: bool = False  # the lines together cannot merge, even if each of them can (R23)
 
     def of_client(self, client: Client) -> Task:
         """Adds to the task what its scripts have to know of the client: the user whose rights they have, and whether the
@@ -265,14 +266,14 @@ class GroupStep(WideStep):
         """
         # hot path
         task = self.task
-        if task.only_reads or task.watched or task.is_several:
+        if task.only_reads or task.watched or task.is_several or task.is_whole:
             return bool(task.lines) and not task.only_reads
         return self._has_deciding_line(counts_scripts=True)
 
     @property
     def needs_majority(self) -> bool:
-        """Returns whether the step has a deciding command. A transaction or a script comes with its level raised."""
-        return self._has_deciding_line(counts_scripts=False)
+        """Returns whether the step cannot merge. A script that may write does not count, because it has its level raised."""
+        return self.task.is_whole or self._has_deciding_line(counts_scripts=False)
 
     def _has_deciding_line(self, counts_scripts: bool) -> bool:
         """Returns whether a line decides. Very many lines are not parsed, and any command that may decide counts."""

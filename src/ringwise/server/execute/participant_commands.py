@@ -26,6 +26,7 @@ from ringwise.core.transactions.orders import (
     OPERATION,
     OUTLINE,
     OVER_LIMIT,
+    QUERY,
     REPLIES_BYTES_MAX,
     SOURCE,
     TOO_LONG,
@@ -37,6 +38,7 @@ from ringwise.server.execute import large_copies
 from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.function import function_of
 from ringwise.server.execute.group_step import GroupView, Task, fingerprint_of
+from ringwise.server.execute.queries import reply_to_query
 from ringwise.server.execute.view import NO_RECORDS
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import error
@@ -97,6 +99,8 @@ class ItemView(GroupView):
             return VALUE + fingerprint_of(self.working_copies.working_copy(key))
         if kind == OPERATION:
             return VALUE + _operate(self, key, _bytes(words[1]).decode(), _bytes(words[2]).decode(), words[3:])
+        if kind == QUERY:
+            return VALUE + reply_to_query(self, key, _bytes(words[1]), [*map(_bytes, words[2:])])
         record = self.read(key)
         if kind == OUTLINE or (kind == SOURCE and size_of(record) >= large_copies.FROM_BYTES):
             return VALUE + encoded(outline(record, self.wall_ms))

@@ -6,13 +6,14 @@ needs something that no command returns. Its outcome is one byte that tells whet
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from msgspec import Struct, msgpack
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import Level
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.outline import is_outline
@@ -56,6 +57,8 @@ def run_query[R: Encoded | Pieces](view: View, body: Callable[..., R], key: byte
     long reply that the owner keeps.
     """
     if view.is_atomic and is_outline(view.read(key)):  # in a step across groups (R17)
+        if view.node.topology.allows(Format.QUERY_ITEMS):
+            return view.ask_leaseholder(key, body.__name__.encode(), arguments)
         view.fetch([key])
     if not (isinstance(view, PlanView) and is_outline(view.read(key))):
         return view.at_length(body, view, key, *arguments)
@@ -63,6 +66,12 @@ def run_query[R: Encoded | Pieces](view: View, body: Callable[..., R], key: byte
     if reply[:1] == b"-":
         raise CommandError(reply[1:-2].decode())
     return reply
+
+
+def reply_to_query(view: View, key: bytes, name: bytes, arguments: Sequence[bytes]) -> bytes:
+    """Runs the query with this name on a view that has the whole record, and returns its encoded result."""
+    reply = _FUNCTIONS[name].body(view, key, *arguments)
+    return view.long_reply(reply) if isinstance(reply, Pieces) else cast("bytes", reply)
 
 
 def ask_owner(view: PlanView, key: bytes, line: Request, form: int = COMMAND) -> tuple[bool, bytes]:

@@ -347,7 +347,6 @@ class PlanFunction(Function):
             call.begin_step(command.keys_of(call.arguments)[0], step, self.level_for(view, call.level, values), call)
             return
         if self._is_transaction(view, values):
-            call.level = view.bucket.agreed(call.level)
             view.start(self._as_transaction)
             return
         may_run_across = self.crosses and may_cross(call.client)
@@ -370,7 +369,7 @@ class PlanFunction(Function):
         return len(keys_of(view.call)) > 1 and not self.apart_if(view, *values)
 
     def _as_transaction(self, view: PlanView) -> Value:
-        if (keys := keys_of_step(view.call)) and (reply := self._as_one_step(view, keys)) is not None:
+        if (keys := keys_of_step(view.call)) and (reply := self._as_one_step(view, keys, True)) is not None:
             return reply
         return across(view, self.copies or self.stores)
 
@@ -380,11 +379,11 @@ class PlanFunction(Function):
         reply = self._as_one_step(view, keys)
         return self._apart(view, values) if reply is None else reply
 
-    def _as_one_step(self, view: PlanView, keys: list[bytes]) -> Value:
+    def _as_one_step(self, view: PlanView, keys: list[bytes], is_whole: bool = False) -> Value:
         """Runs the command as one step on the group of its keys. Returns None if it cannot be one, and has not run."""
         if self.copies or self.stores:  # no later command of its connection on the group may pass it
             view.call.begin_update([*keys, view.bucket.group_of(keys[0])])
-        reply = as_one_step(view, keys)
+        reply = as_one_step(view, keys, is_whole)
         if reply is None:
             return None
         return _send(view.call, reply) if reply[0] == _TICKET else Encoded(reply)
@@ -433,8 +432,10 @@ def _is_across(call: Call) -> bool:
 
 def across(view: PlanView, copies: bool = False) -> Value:
     """Runs the view's command as a transaction across groups. With `copies`, it may store a result of any size (V11)."""
-    result = run_step(view, Lines([view.arguments], (), view.call.level, True, crosses=True, copies=copies))
-    return Encoded(result.replies[0])
+    command = view.call.command
+    step = Lines([view.arguments], (), view.call.level, not command.only_reads, crosses=True, copies=copies)
+    step.is_lone = not (copies or command.barrier)
+    return Encoded(run_step(view, step).replies[0])
 
 
 class Deletion(PlanFunction):

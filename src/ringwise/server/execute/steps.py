@@ -60,12 +60,13 @@ def run_step(view: PlanView, step: Lines) -> Result:
     return run_across(view, step)
 
 
-def as_one_step(view: PlanView, keys: list[bytes]) -> bytes | None:
+def as_one_step(view: PlanView, keys: list[bytes], is_whole: bool = False) -> bytes | None:
     """Runs the view's command as one step on the group of these keys, and returns its encoded reply. Returns None if the
-    command cannot be one step, and has not run.
+    command cannot be one step, and has not run. With `is_whole`, the step needs a majority (R23).
     """
     level = view.call.level
-    result = _on_group(view, Lines([view.arguments], keys, level, not view.call.command.only_reads, True), level)
+    step = Lines([view.arguments], keys, level, not view.call.command.only_reads, True, is_whole=is_whole)
+    result = _on_group(view, step, level)
     return None if result is NOT_ONE else result.replies[0]
 
 
@@ -78,6 +79,7 @@ def at_one_moment(view: PlanView) -> tuple[bytes | Pieces, dict[bytes, bytes]] |
         return None
     snapshot = Snapshot()
     step = Lines([view.arguments], (), call.level, not call.command.only_reads, crosses=True, snapshot=snapshot)
+    step.is_lone = not call.command.barrier
     try:
         (reply,) = run_across(view, step).replies
     except Failure as failure:
@@ -126,6 +128,7 @@ def _on_group(view: PlanView, step: Lines, level: Level, scripts_may_write: bool
         key, len(keys) > 1, view.protocol, view.now_ms, lines, step.watched, step.is_optional, mutex, bool(messages)
     )
     task.scripts_may_write = scripts_may_write
+    task.is_whole = step.is_whole
     if call.client.paths.is_screened:
         task.of_client(call.client)
     task.only_reads = not (writes or any(map(call.table.is_script, lines)))

@@ -49,7 +49,6 @@ from ringwise.server.execute.participant_commands import ItemView
 from ringwise.server.execute.plan import PlanView
 
 GROUPS_MAX = 128 * 1024
-TOO_MANY_GROUPS = f"a script or a transaction may use {GROUPS_MAX} groups of keys; divide it, or send a plain pipeline"
 # Waiting items go to their leaseholders from this size on, so that no frame holds an event loop for long.
 UNSENT_BYTES_MAX = 1024 * 1024
 ITEM_BYTES = 1024  # Each item counts so much beside its words.
@@ -162,7 +161,7 @@ class UsedGroups:
         elif name not in groups:
             groups[name] = False
         if len(groups) > GROUPS_MAX:
-            raise OverLimit(TOO_MANY_GROUPS)
+            raise OverLimit(f"a transaction may use {GROUPS_MAX} groups of keys; divide it, or send a plain pipeline")
         if (own := self._attempt.participant_at(leaseholder)) is not None:
             return own.runner  # type: ignore[return-value]
         group = self._distant.get(name) or self._distant.setdefault(name, _Distant(name, leaseholder))

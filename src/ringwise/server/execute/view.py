@@ -151,6 +151,10 @@ class View(Struct, eq=False):
         """
         return self.fetch(keys)
 
+    def ask_leaseholder(self, key: bytes, name: bytes, arguments: Sequence[bytes]) -> bytes:
+        """Runs a query (queries.py) on a collection of which a step across groups has only the outline."""
+        raise NotImplementedError
+
     def at_length[*Ts, T](self, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
         """Calls `work(*arguments)` and returns its result, in such a way that long work can pause for other clients (B6), or
         wait for a page from disk (B4). A brief step has no fiber, and calls the function directly.

@@ -23,14 +23,14 @@ from ringwise.server.errors import CommandError, is_refusal
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call, Command, level_in, parts_of_at
 from ringwise.server.execute.function import Function, function_of
-from ringwise.server.execute.group_step import ABSENT, Discarded, Result, TooLong
+from ringwise.server.execute.group_step import ABSENT, Discarded, Result
 from ringwise.server.execute.groups import has_majority, may_cross
 from ringwise.server.execute.key_step import reply_to
 from ringwise.server.execute.lines import Lines
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.publishing import channels_of, mutex_for, take_mutex
 from ringwise.server.execute.steps import NOT_ONE, level_to_write, run_step
-from ringwise.server.execute.used_groups import GROUPS_MAX, TOO_MANY_GROUPS, TooSlow
+from ringwise.server.execute.used_groups import GROUPS_MAX, TooSlow
 from ringwise.server.execute.view import View, view_of
 from ringwise.server.scripting.start import ScriptFunction
 from ringwise.server.transactions.pieces import ends_stage
@@ -82,7 +82,7 @@ class OneStep:
         self._replies: dict[int, bytes | Callable[[], bytes]] = {}
         self._limit: OverLimit | None = None  # that a script or a message meets before the step begins
         self._names: list[str] = []
-        self._writes = self._has_script = self._script_may_write = False
+        self._reads = self._writes = self._has_script = self._script_may_write = False
         self._loads = self._calls_what_it_loads = False
         self._loaded: dict[bytes, bytes] = {}  # These are the texts of SCRIPT LOAD, by their digests.
         self._gets: list[int] = []
@@ -142,6 +142,7 @@ class OneStep:
         self._names.append(command.name)
         self._keys.update(dict.fromkeys(keys))
         self._levels[level.code] = level
+        self._reads |= command.only_reads
         self._writes |= "write" in command.flags
         self._has_script |= command.is_script or function.finds_keys(line)
         self._script_may_write |= command.is_script and not command.only_reads
@@ -212,8 +213,6 @@ class OneStep:
         if needs.is_conditional and not (watch and len(keys) > 1):  # Beside other keys, only across.py flags one.
             is_like_a_script = len(keys) > 1 and len(lines) > 1
             level = level_to_write(node, keys[0], level) if is_like_a_script else node.bucket.conditional(level)
-        if self._is_safe and (len(keys) > 1 or watch or self._lists):
-            level = node.bucket.agreed(level)
         is_read = len(self._keys) == 1 and not (self._writes or self._has_script or self._messages or watch or grouped)
         if is_read and all(level.repair >= each.repair for each in self._levels.values()):
             return self._read(view, keys[0], level, needs.names)
@@ -237,7 +236,7 @@ class OneStep:
         if self._groups > 1 and not self._may_cross:
             raise CommandError(f"EXECABORT {no_step(node.bucket, NOT_ONE_STEP)}") if watch else Cut("its level")
         if self._groups > GROUPS_MAX:
-            raise self._beyond_limit(Discarded(OverLimit(TOO_MANY_GROUPS)))
+            raise self._beyond_limit(Discarded(OverLimit(f"it may use {GROUPS_MAX} groups of keys")))
         if self._groups < 2 and self._bytes > STEP_BYTES_MAX and not self._may_cross:
             raise Discarded(OverLimit(f"the commands on one group of keys may have {STEP_BYTES_MAX} bytes"))
         if self._groups > 1 and self._is_safe and self._calls_what_it_loads:
@@ -268,10 +267,9 @@ class OneStep:
             return Cut("a limit")
         if self._watch or self._call.node.bucket.rules.atomic:
             return failure
-        if _DELETIONS.issuperset(self._names) and not self._messages:
+        if self._groups > 1 and _DELETIONS.issuperset(self._names) and not self._messages:
             return Cut("a limit")
-        reason = str(failure).removeprefix("Transaction discarded because ").partition(";")[0]
-        return CommandError(NOT_WHOLE.format(reason))
+        return CommandError(NOT_WHOLE.format(str(failure).removeprefix("Transaction discarded because ")))
 
     def _read(self, view: PlanView, key: bytes, level: Level, names: set[bytes] | None) -> Known | None:
         view.needed = OWN_COPY
@@ -298,6 +296,8 @@ class OneStep:
 
         step = Lines([*self._lines.values()], keys, level, self._writes, self._watch is None, self._may_cross)
         step.crosses = self._may_cross and (self._groups != 1 or self._lists or self._bytes > STEP_BYTES_MAX)
+        # A read and a write of one key decide together, as GETDEL does.
+        step.is_whole = self._is_safe and (len(keys) > 1 or bool(watched) or (self._reads and self._writes))
         step.script_may_write = self._script_may_write
         step.watched = watched
         step.messages = [*self._messages.values()]
@@ -305,7 +305,8 @@ class OneStep:
         try:
             result = run_step(view, step)
         except Failure as failure:
-            if step.crosses and isinstance(failure, (OverLimit, Discarded, TooLong, TooSlow)):
+            is_too_large = failure.code == Discarded.code or isinstance(failure, (OverLimit, TooSlow))
+            if is_too_large and (step.crosses or self._is_safe):
                 raise self._beyond_limit(failure) from None
             if step.crosses and is_refusal(failure) and not self._must_be_one:
                 # V10: a linearizable flag needs each data centre. Without one, the pieces would apply all but the condition.

@@ -10,6 +10,7 @@ from ringwise.core.data.collections import indexed_collection
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.outline import outline
 from ringwise.core.data.record import encoded
+from ringwise.core.transactions import copies
 from ringwise.storage.memtable.cold_reads import checked
 
 KEYS = [f"k{number}" for number in range(6)]
@@ -32,7 +33,10 @@ def run(cluster, connection, *command):
     ],
     ids=["EXISTS", "DEL", "MGET", "SCAN"],
 )
-def test_a_command_lets_go_of_each_collection(command, reply):
+def test_a_command_lets_go_of_each_collection(command, reply, monkeypatch):
+    """A transaction gives up when it has loaded too much, and the command goes key by key."""
+    monkeypatch.setattr(copies, "HELD_BYTES_MAX", 1)
+    monkeypatch.setattr(copies, "FIRST_AT_ONCE", 1)
     cluster = Cluster(1)
     store, connection = cluster.stores[0], Connection(cluster.nodes[0])
     for key in KEYS:

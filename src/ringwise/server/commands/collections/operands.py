@@ -12,12 +12,8 @@ from msgspec import msgpack
 
 from ringwise.core.data.merging.outline import is_outline, whole_size_of
 from ringwise.core.data.types.combinations import Combine, Operand, any_set_in, difference, set_in, union
-from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.sink import MEMBERS
 from ringwise.core.slices import paced
-from ringwise.core.transactions.orders import LINE_3
-from ringwise.server.errors import CommandError
-from ringwise.server.execute.across_view import AcrossView
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.queries import query, run_query
 from ringwise.server.execute.reply_cache import Decoder
@@ -54,26 +50,9 @@ def operands_of(view: View, how: Combine, decoder: Decoder[Operand], keys: Seque
     operands = dict(zip(keys, view.at_length(view.each, decoder, keys), strict=True))
     names = view.at_length(lambda: list(paced(operands[walked].members if asked else ())))
     for key in asked:
-        if isinstance(view, AcrossView):
-            scores = _scores_at_leaseholder(view, key, names)
-        else:
-            scores = _SCORES.decode(run_query(view, scores_of, key, b"%d" % (decoder is set_in), msgpack.encode(names)))
+        scores = _SCORES.decode(run_query(view, scores_of, key, b"%d" % (decoder is set_in), msgpack.encode(names)))
         operands[key] = Operand(scores, scores, sizes[key], is_excerpt=True)
     return [operands[key] for key in keys]
-
-
-def _scores_at_leaseholder(view: AcrossView, key: bytes, names: list[bytes]) -> dict[bytes, float]:
-    """Returns the scores of those named members that a set or sorted set has. It asks the key's leaseholder, within a step
-    across groups (R17). A member of a plain set has the score 1.
-    """
-    if not names or (shown := view.visible(key)) is None:
-        return {}
-    is_set = shown.content_type == MEMBER
-    reply = view.run_items([([key], (LINE_3, (b"SMISMEMBER" if is_set else b"ZMSCORE", key, *names)), False)])[0]
-    if reply[:1] == b"-":
-        raise CommandError(reply[1:-2].decode())
-    lines = paced(zip(names, reply.split()[1:], strict=True))  # in RESP3, each score or flag is one line
-    return {name: float(line[1:]) for name, line in lines if line not in (b"_", b":0")}
 
 
 @query
