@@ -2,9 +2,9 @@
 
 from msgspec import structs
 from tests.cli.in_process import Site
+from tests.core.cluster.hosts import formed_of
 from tests.core.replacing import FAST, write
 
-from ringwise.core.cluster.document_changes import first_document, form, join
 from ringwise.sim.nodes import member_of
 
 
@@ -15,8 +15,7 @@ def member_in(number, place):
 
 
 def in_racks(places):
-    first, second, *rest = (member_in(number, place) for number, place in enumerate(places.split()))
-    return form(join(first_document(b"c" * 16, first), second, rest))
+    return formed_of([member_in(number, place) for number, place in enumerate(places.split())])
 
 
 def site_in(places, monkeypatch, config=FAST):

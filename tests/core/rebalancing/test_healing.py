@@ -4,10 +4,11 @@ import random
 
 import pytest
 from msgspec import structs
+from tests.core.cluster.hosts import formed_of
 
 from ringwise.core.cluster import bucket_rules
 from ringwise.core.cluster.document import GIVEN_UP, LEFT, REMOVED, REPLACED, Former
-from ringwise.core.cluster.document_changes import ChangeRefused, first_document, form, join
+from ringwise.core.cluster.document_changes import ChangeRefused, join
 from ringwise.core.cluster.slot_moves import set_weight
 from ringwise.core.peers.messages import Absence
 from ringwise.core.rebalancing.healing import DELAY_S_MAX, can_refill, claimed_by, may_return, next_step, set_delay
@@ -29,7 +30,7 @@ def cluster_at(places):
     for number, place in enumerate(places.split()):
         dc, rack, host = ["", "", *place.split("/")][-3:]
         members.append(structs.replace(member_of(number, dc), rack=rack, host=host))
-    return set_delay(form(join(first_document(b"c" * 16, members[0]), members[1], members[2:])), DELAY_MS // 1000)
+    return set_delay(formed_of(members), DELAY_MS // 1000)
 
 
 def step_for(document, names, odd="", **fields):
