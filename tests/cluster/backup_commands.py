@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 
+import redis
 from click.testing import CliRunner
 from tests.cluster.conftest import Cluster
 
@@ -20,3 +22,11 @@ def ringwise(*arguments: object, code: int = 0) -> str:
 
 def running(directory: Path, nodes: int) -> Cluster:
     return Cluster(directory, nodes=nodes)
+
+
+def set_each(client: redis.Redis, values: Mapping[str, bytes | str]) -> None:
+    """Writes one record for each key, and no other. An MSET would add the records of its transaction."""
+    with client.pipeline(transaction=False) as pipeline:
+        for key, value in values.items():
+            pipeline.set(key, value)
+        pipeline.execute()

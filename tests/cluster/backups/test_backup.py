@@ -16,7 +16,7 @@ from unittest.mock import Mock
 import pytest
 import redis
 from checks.durability.backup import connect, run, value_of
-from tests.cluster.backup_commands import ringwise, running
+from tests.cluster.backup_commands import ringwise, running, set_each
 
 from ringwise.cli import restore_tasks
 from ringwise.core.errors import Refused
@@ -42,7 +42,7 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
         ringwise("bucket", "create", "cache", "--engine", "memory", "--port", cluster.port)
         for bucket in (0, "pages", "cache"):
             with connect(cluster.port, bucket) as client:
-                client.mset(VALUES)
+                set_each(client, VALUES)
         with connect(cluster.port) as client:
             client.function_load(LIBRARY)
         ringwise("backup", directory / "backups", "--port", cluster.port)
@@ -126,9 +126,9 @@ def test_a_cluster_serves_nothing_of_a_damaged_backup(source, tmp_path, monkeypa
 def test_compact_gives_space_back_and_leaves_backups_alone(tmp_path: Path) -> None:
     with running(tmp_path, 1) as cluster, connect(cluster.port) as client:
         at = "--port", cluster.port
-        client.mset(VALUES)
+        set_each(client, VALUES)
         ringwise("backup", tmp_path / "backups", *at)
-        client.mset(dict.fromkeys(VALUES, "short"))
+        set_each(client, dict.fromkeys(VALUES, "short"))
         sizes = json.loads(ringwise("compact", "--json", *at))["n1"]
         assert sizes["bytes"] < sizes["bytes_before"] - 100 * len(VALUES)
         assert "1,500 records" in ringwise("check", tmp_path / "backups")
@@ -148,7 +148,7 @@ def test_a_backup_that_cannot_be_trusted_fails(tmp_path: Path, monkeypatch: pyte
             patch.setattr(module, "_make_snapshots", lambda *arguments: add_slots() and make(*arguments))
             assert "changed during the snapshots" in ringwise("backup", backups, *at, code=1)
         assert "no finished backup" in ringwise("check", backups, code=1)
-        client.mset(VALUES)
+        set_each(client, VALUES)
         ringwise("backup", backups, *at)
         assert not list(backups.glob("*/*.unfinished"))
         flip("engine/*.sst")(tmp_path / "data/n1")

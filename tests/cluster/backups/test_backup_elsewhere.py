@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from checks.durability.backup import connect, value_of
-from tests.cluster.backup_commands import ringwise, running
+from tests.cluster.backup_commands import ringwise, running, set_each
 from tests.cluster.conftest import RINGWISE, until
 
 from ringwise.admin.download import Download
@@ -26,7 +26,7 @@ def source(tmp_path_factory):
         for bucket in (0, "pages"):
             with connect(cluster.port, bucket) as client:
                 client.set("k0", "forms the cluster")
-                client.mset(VALUES)
+                set_each(client, VALUES)
         yield cluster
 
 

@@ -8,7 +8,7 @@ import pytest
 from checks.durability.backup import connect
 from click.testing import CliRunner
 from tests.admin.mock_s3 import mock_s3
-from tests.cluster.backup_commands import ringwise, running
+from tests.cluster.backup_commands import ringwise, running, set_each
 from tests.cluster.conftest import until
 
 from ringwise.admin.node_client import NodeClient, NodeError
@@ -43,7 +43,7 @@ STAGES = {
 @pytest.fixture(scope="module")
 def source(tmp_path_factory):
     with mock_s3(), running(tmp_path_factory.mktemp("source"), 2) as cluster, connect(cluster.port) as client:
-        client.mset(VALUES)
+        set_each(client, VALUES)
         yield cluster
 
 

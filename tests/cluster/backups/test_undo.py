@@ -125,6 +125,7 @@ def test_a_merge_adds_nothing_to_values_that_were_made_anew_since_the_backup(clu
     def contents():
         return {key: client.xrange(key) if "stream" in key else client.lrange(key, 0, -1) for key in keys}
 
+    move = "RW.AT", "local_quorum", "MOVE"
     ways = "renamed", "moved", "restored", "imported"
     keys = [f"{way} {kind}" for way in ways for kind in ("short", "long", "stream")]
     with redis.Redis(port=cluster.port) as client, redis.Redis(port=cluster.port, db=1) as other:
@@ -140,7 +141,7 @@ def test_a_merge_adds_nothing_to_values_that_were_made_anew_since_the_backup(clu
         run("import", tmp_path / "all.jsonl")
         for renamed, moved, restored in zip(keys[:3], keys[3:6], keys[6:9], strict=True):
             assert client.rename(renamed, "other") and client.rename("other", renamed)
-            assert client.move(moved, 1) and other.move(moved, 0)
+            assert client.execute_command(*move, moved, 1) and other.execute_command(*move, moved, 0)
             client.restore(restored, 0, client.dump(restored), replace=True)
         assert json.loads(run("restore", tmp_path / "backups", "--bucket", 0, "--merge", "--json"))["merged"] == 0
         assert contents() == before
