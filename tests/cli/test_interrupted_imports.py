@@ -250,7 +250,8 @@ def test_a_wrong_load_changes_nothing(monkeypatch):
         *(f"RW.PLACE {source} k {context} {expiry}" for source, expiry in sources),
         "RW.LOAD k typo set 0 m",
         f"WATCH k; MULTI; RW.PLACE s k {context} 0; EXEC",
+        f"MULTI; RW.PLACE s k {context} 0; SMEMBERS k; EXEC",
     ):
         assert shop.ask(line).startswith("-") and "internal" not in shop.ask(line), line
     assert shop.ask("GET k") == "old"
-    assert shop.ask(f"MULTI; RW.PLACE s k {context} 0; SMEMBERS k; EXEC") == ["OK", ["a"]]
+    assert shop.ask(f"RW.CONSISTENCY local_quorum; MULTI; RW.PLACE s k {context} 0; SMEMBERS k; EXEC") == ["OK", ["a"]]

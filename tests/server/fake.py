@@ -9,6 +9,7 @@ from functools import cache, partial
 from types import SimpleNamespace
 from typing import Any
 
+from msgspec import structs
 from tests.fibers import in_slices, outside_fibers
 
 from ringwise.core.budget import Budget
@@ -182,7 +183,7 @@ class FakeLiveness:
 
 
 def _no_majority(*_):
-    """For steps across groups. So commands that move a value take several steps."""
+    """For steps across groups. So they are refused, unless availability is chosen and they can take several steps."""
     raise QuorumNotReached(2, 1)
 
 
@@ -199,9 +200,14 @@ def _run_on_one_key(step, working_copy):
 
 
 class FakeNode:
-    """`delay`: operations are applied at once, and answered by `release`."""
+    """`delay`: operations are applied at once, and answered by `release`.
 
-    def __init__(self, *, delay: bool = False, topology: Topology | None = None, me: int = 0) -> None:
+    `ordered`: its buckets have chosen availability (R23).
+    """
+
+    def __init__(
+        self, *, delay: bool = False, topology: Topology | None = None, me: int = 0, ordered: bool = False
+    ) -> None:
         self.name = MEMBERS[me].name
         self.id = MEMBERS[me].id
         self.topology = formed_topology() if topology is None else topology
@@ -217,7 +223,8 @@ class FakeNode:
         self.quotas = SimpleNamespace(full=set())
         self.tracking = SimpleNamespace(trackers={}, entries={}, items=0, items_max=1, prefixes=set(), restarts=0)
         self.key_counts: Any = FakeKeyCounter(self)
-        self.bucket = Bucket(BucketRules())
+        self.ordered = ordered
+        self.bucket = self._new_bucket(BucketRules())
         self.buckets: dict[str, FakeNode] = {"0": self}  # that were selected
         self.hints: Any = NoHints()
         self.leases: Any = SimpleNamespace(without_majority=0)
@@ -273,6 +280,9 @@ class FakeNode:
         self.fail_level: dict[str, Failure] = {}  # by level name
         self._dots = DotSource(self.id, b"fake")
         self.clock = self._clock = HybridClock(self.config.max_clock_offset_ms, self.now.wall_ms << 16)
+
+    def _new_bucket(self, rules: BucketRules) -> Bucket:
+        return Bucket(structs.replace(rules, conditions="ordered") if self.ordered else rules)
 
     @property
     def readiness(self) -> Readiness:
@@ -472,7 +482,7 @@ class FakeBucket(FakeNode):
         del self.__dict__["dirty"]
         self.home = home
         self.records = {}
-        self.bucket = Bucket(rules)
+        self.bucket = self._new_bucket(rules)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.home, name)

@@ -6,6 +6,7 @@ import hiredis
 import pytest
 from msgspec import msgpack
 from tests.server.fake import Connection, FakeNode
+from tests.server.real_node import RealConnection
 
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import visible_version
@@ -26,10 +27,10 @@ READ = "XREADGROUP GROUP g c STREAMS k >"
 
 
 class Key:
-    """The key `k` on one node."""
+    """The key `k` on one node. Availability is chosen there, so a value moves in several steps."""
 
     def __init__(self):
-        self.node = FakeNode()
+        self.node = FakeNode(ordered=True)
         self.connection = Connection(self.node)
 
     def run(self, *words):
@@ -42,8 +43,11 @@ class Key:
         assert not any(isinstance(each, Exception) for each in replies), replies
         return replies[-1] if replies else None
 
+    def record(self):
+        return self.node.records[b"k"]
+
     def save(self):
-        record = self.node.records[b"k"]
+        record = self.record()
         wall_ms = self.node.now.wall_ms
         return [*parts_of(record, visible_version(record, wall_ms), wall_ms)]
 
@@ -66,10 +70,33 @@ class Key:
         return verdict
 
 
+class RealKey(Key):
+    """The key `k` on a real node with default settings, where a value moves in a transaction."""
+
+    def __init__(self):
+        self.connection = RealConnection()
+        self.node = self.connection.node
+
+    def record(self):
+        return self.connection.cluster.record("k")
+
+    def flush(self):
+        saved = self.save()
+        self("FLUSHDB")
+        self.wait()
+        return saved
+
+    def wait(self, ms=1000):
+        self.connection.cluster.pass_time(ms)
+
+
 @pytest.fixture
-def key(monkeypatch):
+def key(monkeypatch, request):
     monkeypatch.setattr(saved_values, "PART_MEMBERS_MAX", 2)
-    return Key()
+    return getattr(request, "param", Key)()
+
+
+on_both_nodes = pytest.mark.parametrize("key", [RealKey, Key], indirect=True)
 
 
 def entries(*ids):
@@ -249,6 +276,7 @@ def test_a_number_is_added_to_a_new_counter_whose_stamp_lags(key, old, new, read
 
 @pytest.mark.parametrize("value", VALUES, ids=lambda value: value[:14])
 @pytest.mark.parametrize("remake", REMAKES)
+@on_both_nodes
 def test_a_value_that_was_made_anew_is_not_added_to_itself(key, remake, value):
     with small_trees(400):
         key(value)
@@ -276,6 +304,7 @@ def test_a_value_that_was_made_anew_is_not_added_to_itself(key, remake, value):
     ],
 )
 @pytest.mark.parametrize("remake", ["rename", "dump"])
+@on_both_nodes
 def test_a_list_that_was_made_anew_gets_just_what_it_lacks(key, monkeypatch, remake, between, since, answer):
     monkeypatch.setattr("ringwise.core.operations.saved_lists.COMPARED_AT_ONCE", 2)
     key("RPUSH k a b a a c")

@@ -168,6 +168,10 @@ def test_the_audit_log_tells_of_failures_and_no_log_has_a_password(site):
     )
 
 
-def test_a_flush_in_a_transaction_is_in_the_audit_log(site):
-    assert site.admin("MULTI; SET k 1; FLUSHDB; EXEC") == ["OK", "OK"]
+@pytest.mark.parametrize(
+    ("line", "replies"),
+    [("MULTI; FLUSHDB; EXEC", ["OK"]), ("RW.CONSISTENCY one; MULTI; SET k 1; FLUSHDB; EXEC", ["OK", "OK"])],
+)
+def test_a_flush_in_a_transaction_is_in_the_audit_log(site, line, replies):
+    assert site.admin(line) == replies
     assert [fields["command"] for _, fields in site.audit_log] == ["FLUSHDB"]

@@ -177,7 +177,7 @@ class TestLevels:
 
 class TestSeveralKeys:
     def test_partly_written_is_no_refusal(self) -> None:
-        node = FakeNode()
+        node = FakeNode(ordered=True)
         node.fail[b"bad"] = QuorumNotReached(needed=2, acknowledged=1)
         client = Client(node)
         assert client("MSET a 1 bad 2 c 3").startswith(
@@ -217,7 +217,7 @@ class TestWait:
         assert [operation for operation, _, _ in client.node.log] == ["write"]
 
     def test_more_is_read_and_repaired_first(self) -> None:
-        client = Client()
+        client = Client(FakeNode(ordered=True))
         client("MSET a 1 b 2")
         assert client("WAIT 2 100") == 2
         assert client.node.log[2:] == [("get", b"a", "r=3"), ("get", b"b", "r=3")]

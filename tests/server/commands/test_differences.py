@@ -11,20 +11,22 @@ import pytest
 from tests.server.compare_replies import DIFFERENCES, Case, Difference, Peer, compare, explained, split_replies
 from tests.server.differential import redis as redis_fixture
 from tests.server.fake import Connection, FakeNode, request
+from tests.server.real_node import RealConnection, at_the_present_time, on_both_paths
 
 redis = redis_fixture
 
 
-class FakePeer(Peer):
-    """A node without its cluster."""
+class InProcessPeer(Peer):
+    """A connection to a node in this process, which has the clock of the real Redis."""
 
-    def __init__(self) -> None:
-        self._node = FakeNode()
-        self._connection = Connection(self._node)
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
 
     def send(self, commands: list[list[bytes]]) -> list[bytes]:
-        self._node.now.wall_ms = time.time_ns() // 1_000_000
-        return list(split_replies(self._connection.send(b"".join(request(*command) for command in commands))))
+        connection = self._connection
+        clock = connection.cluster if isinstance(connection, RealConnection) else connection.node.now
+        clock.wall_ms = time.time_ns() // 1_000_000
+        return list(split_replies(connection.send(b"".join(request(*command) for command in commands))))
 
     def close(self) -> None: ...
 
@@ -33,7 +35,7 @@ class FakePeer(Peer):
 def test_each_difference_is_as_it_is_listed(redis: Path, difference: Difference) -> None:
     set_up = [[b"FLUSHALL"], [b"SET", b"a", b"1"]]
     command = list(difference.command)
-    with FakePeer() as ours, Peer(str(redis)) as theirs:
+    with InProcessPeer(Connection(FakeNode())) as ours, Peer(str(redis)) as theirs:
         theirs.send(set_up)
         ours.send(set_up[1:])
         (mine,) = ours.send([command])
@@ -57,10 +59,11 @@ def test_a_difference_that_is_not_listed_is_noticed() -> None:
     assert not explained(Case([b"INFO"], Difference("", (b"INFO",), b"")), b":1\r\n", b"$0\r\n\r\n")
 
 
+@on_both_paths
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_the_same_replies_as_redis_in_everything_served(redis: Path, protocol: int) -> None:
+def test_the_same_replies_as_redis_in_everything_served(redis: Path, protocol: int, is_real: bool) -> None:
     counted: Counter[str] = Counter()
-    with FakePeer() as ours, Peer(str(redis)) as theirs:
+    with InProcessPeer(at_the_present_time(is_real)) as ours, Peer(str(redis)) as theirs:
         theirs.send([[b"FLUSHALL"]])
         for peer in (ours, theirs):
             peer.send([[b"HELLO", b"%d" % protocol]])

@@ -1,13 +1,12 @@
 """The commands that Redis has too, against a real redis-server: the same random commands, the same reply bytes.
 
-The node is a fake one, so this is about words, arities, options and encodings. What differs on purpose is not generated, or
-is listed in `ON_PURPOSE`.
+The node is a fake one, or alone in its cluster, so this is about words, arities, options and encodings. What differs on purpose
+is not generated, or is listed in `ON_PURPOSE`.
 """
 
 from __future__ import annotations
 
 import random
-import time
 from pathlib import Path
 
 import pytest
@@ -22,16 +21,15 @@ from tests.server.differential import (
 )
 from tests.server.differential import redis as redis
 from tests.server.fake import Connection, FakeNode, request
+from tests.server.real_node import at_the_present_time, on_both_paths
 
 COMMANDS = 4000
 
 
 def test_the_same_batches_as_redis(redis: Path) -> None:
     rng = random.Random(5)
-    for delay in (False, True):
-        node = FakeNode(delay=delay)
-        node.now.wall_ms = time.time_ns() // 1_000_000
-        ours, theirs = Connection(node), RealRedis(redis)
+    for is_real, delay in ((False, False), (False, True), (True, False)):
+        ours, theirs = at_the_present_time(is_real, delay), RealRedis(redis)
         theirs.send(request("FLUSHALL"), 1)
         for _ in range(COMMANDS // 10):
             commands = [command for _ in range(rng.randint(1, 3)) for command in random_batch(rng)]
@@ -42,12 +40,11 @@ def test_the_same_batches_as_redis(redis: Path) -> None:
         theirs.close()
 
 
+@on_both_paths
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_the_same_replies_as_redis(redis: Path, protocol: int) -> None:
+def test_the_same_replies_as_redis(redis: Path, protocol: int, is_real: bool) -> None:
     rng = random.Random(protocol)
-    node = FakeNode()
-    node.now.wall_ms = time.time_ns() // 1_000_000
-    ours, theirs = Connection(node), RealRedis(redis)
+    ours, theirs = at_the_present_time(is_real), RealRedis(redis)
     hello = request("HELLO", str(protocol))
     ours.send(hello)
     theirs.send(hello + request("FLUSHALL"), 2)
@@ -59,14 +56,14 @@ def test_the_same_replies_as_redis(redis: Path, protocol: int) -> None:
     theirs.close()
 
 
-def test_the_same_bits_as_redis(redis: Path, request: pytest.FixtureRequest) -> None:
-    compare_bits(redis, 50_000 if request.config.getoption("--long") else 2_000)
+@on_both_paths
+def test_the_same_bits_as_redis(redis: Path, request: pytest.FixtureRequest, is_real: bool) -> None:
+    compare_bits(redis, 50_000 if request.config.getoption("--long") else 2_000, is_real)
 
 
-def compare_bits(redis: Path, count: int) -> None:
-    rng, node = random.Random(6), FakeNode()
-    node.now.wall_ms = time.time_ns() // 1_000_000
-    ours, theirs = Connection(node), RealRedis(redis)
+def compare_bits(redis: Path, count: int, is_real: bool) -> None:
+    rng = random.Random(6)
+    ours, theirs = at_the_present_time(is_real), RealRedis(redis)
     theirs.send(request("FLUSHALL"), 1)
     many = [b"BITFIELD", b"bits", *[b"INCRBY", b"u9", b"3", b"7"] * 600]  # too many for a step of commands
     for command in [many, *(random_bit_command(rng) for _ in range(count))]:
@@ -81,11 +78,10 @@ def test_bits_within_the_limits_of_ringwise() -> None:
     assert ours.run("BITPOS", "k", "1") == b":134217727\r\n"
 
 
-def test_the_same_replies_as_redis_in_pipelines(redis: Path) -> None:
+@on_both_paths
+def test_the_same_replies_as_redis_in_pipelines(redis: Path, is_real: bool) -> None:
     rng = random.Random(4)
-    node = FakeNode(delay=True)
-    node.now.wall_ms = time.time_ns() // 1_000_000
-    ours, theirs = Connection(node), RealRedis(redis)
+    ours, theirs = at_the_present_time(is_real, delay=True), RealRedis(redis)
     theirs.send(request("FLUSHALL"), 1)
     for _ in range(COMMANDS // 10):
         commands = [random_command(rng) for _ in range(rng.randint(1, 20))]

@@ -241,6 +241,7 @@ def test_on_cluster_ports_only_the_primary_of_its_slot_has_an_event_and_all_have
 def test_move_tells_of_its_source_first_and_of_its_target_before_later_changes(at, rules, within_ms):
     cluster = with_events("KAn")
     client, listener = cluster.client(cluster.nodes[at]), Listener(cluster, cluster.nodes[0])
+    assert isinstance(client("RW.BUCKET SET 0 CONDITIONS ordered"), list)
     assert not rules or isinstance(client(f"RW.BUCKET SET 1 {rules}"), list)
     client("RPUSH k x y")
     waiters = cluster.start([says("SELECT 1; BLPOP k 0")])

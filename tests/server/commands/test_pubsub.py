@@ -9,6 +9,7 @@ from tests.server.compare_replies import split_replies
 from tests.server.differential import redis as redis_fixture
 from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Racing
+from tests.server.terminals import SharedCluster
 
 from ringwise.server.commands import pubsub
 from ringwise.server.connection.clients import Clients
@@ -112,12 +113,21 @@ def test_a_pipeline_enters_and_leaves_the_mode_of_a_subscriber():
 
 @pytest.mark.parametrize("lines", [("SET k v", "PUBLISH a x"), ("MULTI", "SET k v", "INCR n", "PUBLISH a x", "EXEC")])
 def test_a_message_follows_the_writes_before_it(lines):
-    subscriber, publisher = connections(2, FakeNode(delay=True))
+    subscriber, publisher = connections(2, FakeNode(delay=True, ordered=True))
     subscriber.run("SUBSCRIBE", "a")
     publisher.send(pipeline(*lines))
     assert not subscriber.take()
     publisher.finish()
     assert subscriber.take() == request("message", "a", "x")
+
+
+@pytest.mark.parametrize("line", ["MSET k v n 1; PUBLISH a x", "MULTI; SET k v; INCR n; PUBLISH a x; EXEC"])
+def test_a_message_follows_the_transaction_before_it(line):
+    site = SharedCluster(5)
+    subscriber, reader = site.open(site.nodes[1], line="SUBSCRIBE a"), site.open(site.nodes[2])
+    site.open().begin(line)
+    site.until(lambda: ["message", "a", "x"] in subscriber.received)
+    assert reader.all("GET k; GET n") == ["v", "1"]
 
 
 def test_a_transaction_that_fails_its_watch_publishes_nothing():

@@ -2,6 +2,7 @@
 
 import pytest
 from tests.server.connection.wires import Site, fields_in
+from tests.server.racing import Racing
 
 from ringwise.core.cluster.topology import Topology
 from ringwise.server.connection.session import UNAUTHENTICATED_BYTES_MAX
@@ -101,10 +102,18 @@ def test_a_connection_goes_on_with_a_bucket_that_was_dropped_and_created_again()
     ],
 )
 def test_wait_reads_the_written_keys_only_if_they_are_in_the_selected_bucket(writes, count, reads):
-    site = Site()
+    site = Site(ordered=True)
     wire = site.open(writes)
     site.begun()
     assert wire("WAIT 2 0") == [count] and site.begun() == reads
+
+
+@pytest.mark.parametrize("writes", ["MSET a 1 b 2", "SET a 1; COPY a b", "MULTI; SET a 1; SET b 2; EXEC"])
+def test_wait_counts_the_copies_of_all_keys_of_a_transaction(writes):
+    client = Racing(3).client()
+    client(writes)
+    assert sorted(client.session.client.written.keys) == [b"a", b"b"]
+    assert client("WAIT 2 0") == 2
 
 
 @pytest.mark.parametrize("writes", ["RW.AT one SET a 1", "RW.CONSISTENCY one; SET a 1; RW.CONSISTENCY quorum"])

@@ -19,13 +19,13 @@ def send(connection, *lines):
 
 @pytest.mark.parametrize("line", ["MSET a 1 b 2", "DEL a b", "UNLINK a b"])
 def test_the_refusal_of_another_node_does_not_hide_an_unknown_outcome(line):
-    node = FakeNode()
+    node = FakeNode(ordered=True)
     node.fail = {b"a": Relayed(FULL.code, str(FULL), unknown=False), b"b": UnknownOutcome(2, 1)}
     assert send(Connection(node), line).startswith(b"-UNKNOWN ")
 
 
 def test_a_command_that_was_written_in_part_does_not_say_that_nothing_was_done():
-    node = FakeNode()
+    node = FakeNode(ordered=True)
     node.fail[b"b"] = FULL
     assert send(Connection(node), "MSET a 1 b 2") == (
         b"-UNKNOWN outcome: 1 of 2 keys were written, of the others: TRYAGAIN the send queue is full (1)\r\n"
@@ -34,14 +34,14 @@ def test_a_command_that_was_written_in_part_does_not_say_that_nothing_was_done()
 
 def test_a_batch_with_too_long_replies_keeps_the_outcomes_of_writes(monkeypatch):
     monkeypatch.setattr(exec, "REPLY_BYTES_MAX", 10)
-    node = FakeNode()
+    node = FakeNode(ordered=True)
     node.fail[b"b"] = UnknownOutcome(2, 1)
     replies = send(Connection(node), f"SET a {'x' * 200}", "MULTI", "GET a", "GETDEL a", "INCR b", "EXEC")
     assert [line.split()[0] for line in replies.splitlines()[-3:]] == [b"-ERR", b"-UNKNOWN", b"-UNKNOWN"]
 
 
 def test_one_refusal_does_not_ask_for_the_whole_batch_again():
-    node = FakeNode()
+    node = FakeNode(ordered=True)
     node.fail[b"b"] = NotReady()
     assert b"*2\r\n:1\r\n-ERR this command was refused" in send(Connection(node), "MULTI", "INCR a", "INCR b", "EXEC")
 
@@ -68,7 +68,7 @@ def test_a_deletion_that_finds_nothing_does_what_del_does(line):
     ],
 )
 def test_a_mistake_in_a_later_step_ends_only_that_connection(lines, broken, monkeypatch):
-    node, reported = FakeNode(), []
+    node, reported = FakeNode(ordered=True), []
     clients = Clients(report=lambda error, _: reported.append(type(error)))
     victim, other = Connection(node, clients), Connection(node, clients)
     send(other, "SET k 1")

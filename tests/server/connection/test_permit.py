@@ -134,7 +134,7 @@ def test_the_socket_of_a_waiting_connection_is_read_below_the_limit(size_bytes, 
 
 
 def test_a_transaction_counts_as_an_exec_on_its_last_key():
-    wire = Site(delay=True).open()
+    wire = Site(delay=True, ordered=True).open()
     wire("MULTI; INCR a; INCR b; EXEC")
     assert wire.session.client.permit.label() == ("exec", b"b")
 

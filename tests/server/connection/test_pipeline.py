@@ -2,7 +2,8 @@
 
 import pytest
 from tests.server.connection.wires import Site, fields_in
-from tests.server.racing import encoded, parsed
+from tests.server.racing import Racing, encoded, parsed
+from tests.server.real_node import RealConnection
 
 from ringwise.server.connection.patience import FRESH_MS, HOLD_MS
 from ringwise.server.connection.window import WINDOW_MIN
@@ -11,7 +12,7 @@ from ringwise.server.connection.window import WINDOW_MIN
 PIPELINES = {
     "SET a 1; SET a 2; GET c; SET b 1 EX 9": "a a c b",
     "SET a 1; GET a; SET b 1": "a",
-    "MSET a 1 b 1; STRLEN b; SET c 1": "a b",
+    "RW.AT one MSET a 1 b 1; STRLEN b; SET c 1": "a b",
     "SET a 1; EXPIRE a 9; SET b 1; INCR b; INCR b; SET c 1": "a b c",
     "SET a 1; EVAL return%20redis.call('TYPE',ARGV[1]) 1 s a; SET b 1": "a",
     "INCR s; EVAL return%20redis.call('TYPE',ARGV[1]) 1 s b; SET b 1": "s",
@@ -56,6 +57,13 @@ def room_of(site, wire):
     site.begun()
     wire(";".join(f"SET key{number} 1" for number in range(5 * WINDOW_MIN)))
     return len(site.begun().split())
+
+
+@pytest.mark.parametrize("count", [1, 5])
+def test_no_command_overtakes_a_transaction_on_its_keys(count):
+    line = "SET a 0; MSET a 1 b 22; STRLEN b; SET a 3; MGET a b; RENAME b c; GET b; GET c; DEL a c; SET c 4; MGET a c"
+    replies = parsed(RealConnection(Racing(count)).send(encoded(line)))
+    assert replies == ["OK", "OK", 2, "OK", ["3", "22"], "OK", None, "22", 2, "OK", [None, "4"]]
 
 
 @pytest.mark.parametrize("is_one_read", [True, False])

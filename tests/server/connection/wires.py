@@ -23,8 +23,8 @@ class Wire(Connection):
 class Site:
     """With `delay`, the node answers only when the test says so."""
 
-    def __init__(self, delay=False, **settings):
-        self.node, self.clients = FakeNode(delay=delay), Clients(**settings)
+    def __init__(self, delay=False, ordered=False, **settings):
+        self.node, self.clients = FakeNode(delay=delay, ordered=ordered), Clients(**settings)
         self.admission = self.clients.admission_at(self.node)
 
     def open(self, line=""):

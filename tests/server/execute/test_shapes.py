@@ -10,6 +10,7 @@ import pytest
 from tests.server.fake import Connection, FakeNode
 from tests.server.race_cases import CASES
 from tests.server.racing import Racing, encoded, says
+from tests.server.real_node import at_the_present_time, on_both_paths
 
 from ringwise.core.data.collections.page_faults import PageCold
 from ringwise.core.errors import Interrupted
@@ -71,11 +72,12 @@ def lines_of(name):
             yield "SET 1 v", " ".join((name, *words))
 
 
-def test_no_function_in_the_table_runs_twice(runs):
+@on_both_paths
+def test_no_function_in_the_table_runs_twice(runs, is_real):
     have_run = set()
     for name in ROWS:
         for prepare, line in lines_of(name):
-            connection = Connection(FakeNode(delay=True))
+            connection = at_the_present_time(is_real, delay=True)
             connection.send(encoded(prepare))
             connection.finish()
             runs.clear()
@@ -163,7 +165,7 @@ def test_the_table_says_which_commands_decide():
     always_or_by_arguments = """
         set setnx msetnx delex delifeq hsetnx hsetex rw.cas rw.put rw.del
         getdel hgetdel spop zpopmin zpopmax zmpop bzpopmin bzpopmax bzmpop
-        lpop rpop lmpop blpop brpop blmpop lmove blmove rpoplpush brpoplpush xreadgroup xclaim xautoclaim
+        lpop rpop lmpop blpop brpop blmpop lmove blmove rpoplpush brpoplpush xadd xreadgroup xclaim xautoclaim
         append setrange setbit bitfield getset lset zadd expire pexpire expireat pexpireat hexpire hpexpire hexpireat hpexpireat
         bitop sunionstore sinterstore sdiffstore zunionstore zinterstore zdiffstore zrangestore
         geoadd georadius georadiusbymember geosearchstore sort sort_ro restore

@@ -1,4 +1,4 @@
-"""A MULTI is one step at any size if it has one group, and else one step for each group."""
+"""A MULTI is one step at any size. Where availability is chosen, it may be one step for each group."""
 
 from unittest.mock import Mock
 
@@ -99,15 +99,23 @@ def test_a_single_large_command_is_one_step(line):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_the_replies_are_those_of_the_commands_in_their_order(seed):
+@pytest.mark.parametrize(("level", "buckets"), [("quorum", "0"), ("local_quorum", "01")])
+def test_the_replies_are_those_of_the_commands_in_their_order(seed, level, buckets):
     cluster, alone = Racing(5, seed), Connection(FakeNode())
+    alone.run("RW.CONSISTENCY", "one")
     pick, lines = cluster.rng.choice, []
     for number in range(150):
         a, b = (pick(["a", "b", "c", "d"]) for _ in range(2))
-        rare = [f"MGET {a} {b}", f"MSET {a} {number} {b} 0", f"COPY {a} {b} REPLACE", f"SELECT {pick('01')}", "DBSIZE"]
+        rare = [
+            f"MGET {a} {b}",
+            f"MSET {a} {number} {b} 0",
+            f"COPY {a} {b} REPLACE",
+            f"SELECT {pick(buckets)}",
+            "DBSIZE",
+        ]
         lines.append(pick([f"INCR {a}", f"GET {a}", f"SET {a} {number}", f"DEL {a}", "PING", pick(rare)]))
     expected = parsed(alone.send(encoded(";".join(lines))))
-    assert cluster.client()(f"MULTI; {';'.join(lines)}; EXEC") == expected
+    assert cluster.client()(f"RW.CONSISTENCY {level}; MULTI; {';'.join(lines)}; EXEC") == expected
 
 
 def hours(times):
@@ -127,6 +135,9 @@ def test_where_it_cannot_the_commands_run_group_by_group(obstacle, monkeypatch):
     cluster = Racing(3)
     ask = cluster.client(cluster.nodes[0])
     ask("ZADD hour 3 ann")
+    if obstacle in ("a limit", "no majority"):
+        assert isinstance(ask("RW.BUCKET SET 0 CONDITIONS ordered"), list)
+        cluster.run()
     monkeypatch.setattr(Attempt, "commit", lambda *_: pytest.fail("it is one transaction"))
     if obstacle == "a limit":
         monkeypatch.setattr(used_groups, "GROUPS_MAX", 1)
@@ -138,7 +149,7 @@ def test_where_it_cannot_the_commands_run_group_by_group(obstacle, monkeypatch):
 
 
 def test_if_the_step_of_a_group_fails_each_of_its_commands_says_so():
-    connection = Connection(node := FakeNode())
+    connection = Connection(node := FakeNode(ordered=True))
     node.fail[b"a"] = QuorumNotReached(2, 1)
     first, other, second = parsed(connection.send(encoded("MULTI; INCR a; INCR b; INCR a; EXEC")))[-1]
     assert first == second and first.startswith("-NOQUORUM") and other == 1
@@ -151,17 +162,20 @@ def test_if_the_step_of_a_group_fails_each_of_its_commands_says_so():
         (1, "DEL h; DBSIZE; HSET h f 1; KEYS *; HSET h g 1", 1),
         (1, "FLUSHDB; HSET h f 1", 1),
         (1, "HSET h f 1; DBSIZE", 1),
-        (1, "DEL h; SELECT 1; HSET h f 1", 1),
+        (1, "DEL h; SELECT 1; HSET h f 1", 0),
+        (1, "DEL h; SELECT 0; SELECT 1; HSET h f 1", 1),
         (0, "DEL h; EVAL return%201 0; SET other 1; HSET h f 1", 0),
         (0, "DEL h; WAIT 0 0; SET other 1; HSET h f 1", 0),
         (0, "DEL h; HSET h f 1; SELECT 1; DEL h; HSET h f 1", 1),
         (0, "DEL h; HSET h f 1; DBSIZE", 1),
-        (0, "SELECT 0; MSET a 1 b 2", 1),
+        (0, "SELECT 0; MSET a 1 b 2", 0),
+        (0, "SELECT 2; MSET a 1 b 2", 1),
     ],
 )
 def test_a_group_that_a_command_without_keys_divides_is_counted(bucket, lines, count):
     client = Racing(5).client()
-    client(f"RW.BUCKET SET 1 GROUPED yes; SELECT {bucket}; MULTI; {lines}; EXEC")
+    client("RW.BUCKET SET 0 CONDITIONS ordered; RW.BUCKET SET 1 GROUPED yes")
+    assert isinstance(client(f"SELECT {bucket}; MULTI; {lines}; EXEC"), list)
     assert f"transactions_in_parts:{count}\r" in client("INFO ringwise")
 
 
@@ -183,7 +197,11 @@ def test_beside_linearizable_keys_the_others_are_one_step_and_so_is_each_of_thes
 
 def test_commands_on_one_linearizable_key_that_are_no_step_are_not_divided_again():
     line = "RW.CONSISTENCY linearizable; MULTI; INCR {k}a; COPY {k}a {k}a DB 1; INCR {k}b; INCR {k}a; EXEC"
-    assert Racing(3).client()(line) == [1, 1, 1, 2]
+    client = Racing(3).client()
+    assert client(line).startswith("-EXECABORT") and client("EXISTS {k}a {k}b") == 0
+    assert isinstance(client("RW.BUCKET SET 0 CONDITIONS ordered"), list)
+    client.cluster.run()
+    assert client(line) == [1, 1, 1, 2]
 
 
 def test_one_that_changes_too_much_is_refused(monkeypatch):

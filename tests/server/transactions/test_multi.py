@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import pytest
 from tests.server.fake import Connection, FakeNode, request
+from tests.server.real_node import RealConnection
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.server.connection.clients import Clients
@@ -15,7 +16,7 @@ from ringwise.server.transactions.exec import REPLY_BYTES_MAX, UNDER_WAY_MAX
 
 def test_the_replies_of_a_batch_are_bounded_together() -> None:
     """Redis would build as many megabytes as were asked for; the writes among them are told for what they are."""
-    client = Connection(FakeNode())
+    client = Connection(FakeNode(ordered=True))
     client.run("SET", "k", b"x" * 1024 * 1024)
     commands = [request("GET", "k")] * 100 + [request("SET", "j", "v")]
     reply = client.send(request("MULTI") + b"".join(commands) + request("EXEC"))
@@ -24,8 +25,16 @@ def test_the_replies_of_a_batch_are_bounded_together() -> None:
     assert reply.endswith(b"+OK\r\n")
 
 
+def test_a_transaction_whose_replies_are_too_long_changes_nothing() -> None:
+    client = RealConnection()
+    client.run("SET", "k", b"x" * 1024 * 1024)
+    reply = client.send(request("MULTI") + request("SET", "j", "v") + request("GET", "k") * 100 + request("EXEC"))
+    assert reply.splitlines()[-1].startswith(b"-EXECABORT") and b"more than 67108864 bytes" in reply
+    assert client.run("EXISTS", "j") == b":0\r\n"
+
+
 def test_a_command_waits_for_the_one_before_it_on_the_same_key_and_for_no_other() -> None:
-    node = FakeNode(delay=True)
+    node = FakeNode(delay=True, ordered=True)
     connection = Connection(node)
     commands = [
         ["MULTI"],
@@ -63,7 +72,7 @@ def test_what_changes_the_connection_cannot_be_part_of_a_batch() -> None:
 
 
 def test_what_waits_for_others_has_its_place_in_a_batch() -> None:
-    node = FakeNode()
+    node = FakeNode(ordered=True)
     connection = Connection(node)
     connection.run("SET", "gone", "1")
     slot = str(slot_of(b"k"))
@@ -83,7 +92,7 @@ def test_what_waits_for_others_has_its_place_in_a_batch() -> None:
 
 
 def test_levels_hold_inside_a_batch() -> None:
-    node = FakeNode()
+    node = FakeNode(ordered=True)
     connection = Connection(node)
     for command in (["MULTI"], ["RW.AT", "one", "SET", "k", "1"], ["RW.CONSISTENCY", "quorum"], ["GET", "j"], ["EXEC"]):
         reply = connection.run(*command)

@@ -198,7 +198,7 @@ def test_siblings_that_a_function_should_have_merged_say_why_they_stand(client: 
 
 
 def test_select_in_a_batch_holds_from_there_on(client: Client) -> None:
-    for line in ("MULTI", "SET k zero", "SELECT 6", "SET k six", "GET k"):
+    for line in ("RW.CONSISTENCY one", "MULTI", "SET k zero", "SELECT 6", "SET k six", "GET k"):
         client(line)
     assert client("EXEC") == [b"OK", b"OK", b"OK", b"six"]
     assert client("GET k") == b"six"

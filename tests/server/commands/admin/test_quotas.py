@@ -44,8 +44,8 @@ def test_a_full_bucket_refuses_growth_on_every_node_and_all_else_goes_on(site):
             assert shop(line).startswith("-OOM"), line
         assert shop.all("GET n; EXPIRE n 9000; DEL absent; SELECT 1; SET k v") == ["1", 1, 0, "OK", "OK"]
     assert site.shop("LPOP queue") == "x"
-    assert site.admin("MOVE outside shop").startswith("-OOM") and site.admin("GET outside") == "1"
-    assert site.shop("MOVE n 0") == 1
+    assert site.admin("RW.AT local_quorum MOVE outside shop").startswith("-OOM") and site.admin("GET outside") == "1"
+    assert site.shop("RW.AT local_quorum MOVE n 0") == 1
     assert Http(site.nodes[0])("PUT", "/api/v1/buckets/shop/kv/k", b"v").status == 507
 
 

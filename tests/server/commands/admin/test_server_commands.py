@@ -9,6 +9,7 @@ from typing import Any
 import hiredis
 import pytest
 from tests.server.fake import Connection, FakeNode, request
+from tests.server.real_node import at_the_present_time, on_both_paths
 from tests.server.redis_client import Client
 
 from ringwise.server.commands.admin.server_info import KEYSPACE_MS
@@ -167,8 +168,9 @@ class TestDebugSleep:
         assert both(f"DEBUG SLEEP {seconds}").startswith("ERR ")
 
 
-def test_commands_are_counted_by_family_and_errors_by_their_first_word() -> None:
-    connection = Connection(FakeNode())
+@on_both_paths
+def test_commands_are_counted_by_family_and_errors_by_their_first_word(is_real: bool) -> None:
+    connection = at_the_present_time(is_real)
     lines = [
         "SET k v",
         "GET k",

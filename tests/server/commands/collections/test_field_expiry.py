@@ -114,7 +114,7 @@ def test_copies_keep_the_expiries(count):
     client = cluster.client()
     client(f"HSETEX a EXAT 4000000000 {many(count)}; HPERSIST a FIELDS 1 f0; HPEXPIRE a 1 FIELDS 1 f1")
     rest(cluster, 20)
-    assert [client("RENAME a b"), client("COPY b c"), client("MOVE c 1")] == ["OK", 1, 1]
+    assert [client("RENAME a b"), client("COPY b c"), client("RW.AT local_quorum MOVE c 1")] == ["OK", 1, 1]
     assert client(f"SELECT 1; HEXPIRETIME c {many(3, '')}") == [-1, -2, 4000000000]
     assert client("HPEXPIRE c 1 FIELDS 1 f2") == [1]
     rest(cluster, 20)

@@ -11,6 +11,7 @@ import hiredis
 import pytest
 from tests.core.forms import both_forms as both_forms
 from tests.server.fake import Connection, FakeNode
+from tests.server.real_node import at_the_present_time, on_both_paths
 from tests.server.redis_client import Client
 
 from ringwise.core.errors import QuorumNotReached
@@ -77,20 +78,21 @@ def test_keys_are_found_wherever_they_stand(line: str, keys: list[str]) -> None:
     assert read(Connection(FakeNode()), "COMMAND", "GETKEYS", *line.split()) == keys
 
 
-def test_a_command_waits_for_a_store_before_it_on_the_connection() -> None:
+@on_both_paths
+def test_a_command_waits_for_a_store_before_it_on_the_connection(is_real: bool) -> None:
     """B2: the second must see what the first has stored."""
-    connection = Connection(FakeNode(delay=True))
-    connection.node.delay = False
+    connection = at_the_present_time(is_real, delay=True)
     connection.run("ZADD", "a", "1", "m")
-    connection.node.delay = True
+    connection.finish()
     reply = (
         connection.send(b"ZUNIONSTORE d 1 a\r\nZCARD d\r\nZRANGESTORE e d 0 -1\r\nZCARD e\r\n") + connection.finish()
     )
     assert reply == b":1\r\n:1\r\n:1\r\n:1\r\n"
 
 
-def test_a_store_replaces_whatever_there_was_and_its_expiry() -> None:
-    connection = Connection(FakeNode())
+@on_both_paths
+def test_a_store_replaces_whatever_there_was_and_its_expiry(is_real: bool) -> None:
+    connection = at_the_present_time(is_real)
     connection.run("ZADD", "z", "1", "m")
     for set_up in (("SET", "d", "v"), ("HSET", "d", "f", "v"), ("SADD", "d", "m"), ("ZADD", "d", "1", "old")):
         connection.run(*set_up)
@@ -101,12 +103,14 @@ def test_a_store_replaces_whatever_there_was_and_its_expiry() -> None:
         assert read(connection, "EXISTS", "d") == 0
 
 
-def test_a_collection_has_a_limit_of_its_own() -> None:
-    node = FakeNode()
+@on_both_paths
+def test_a_collection_has_a_limit_of_its_own(is_real: bool) -> None:
+    connection = at_the_present_time(is_real)
+    node = connection.node
     node.config = replace(node.config, value_bytes_max=1000, collection_bytes_max=1000)
-    connection = Connection(node)
     for line in (("HSET", "h", "f", "x" * 990), ("ZADD", "z", "1", "x" * 990), ("HINCRBY", "h", "x" * 990, "1")):
-        assert b"would take" in connection.run(*line) and not node.records
+        assert b"would take" in connection.run(*line)
+        assert connection.cluster.record(line[1]) == b"" if is_real else not node.records
     assert read(connection, "HSET", "h", "f", "x" * 900, "f", "y") == 1, "the last one counts"
     for words in (("HSET", "h", "f", "x" * 600, "g", "x" * 600), ("ZADD", "z", "1", "x" * 600, "1", "y" * 600)):
         assert b"would take" in connection.run(*words)

@@ -1,4 +1,5 @@
-"""COPY and RENAME: what happens between their steps, and what is told where one of them fails.
+"""COPY and RENAME: what they carry along. Where availability is chosen, also what happens between their steps, and what is told
+if one of them fails.
 
 Their replies are compared with a real redis-server (server/commands/test_differential.py).
 """
@@ -12,6 +13,7 @@ from tests.server.differential import RealRedis
 from tests.server.differential import redis as redis_fixture
 from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Racing
+from tests.server.real_node import RealConnection, at_the_present_time, on_both_paths
 from tests.server.redis_client import Client
 
 from ringwise.core.errors import QuorumNotReached, UnknownOutcome
@@ -19,28 +21,36 @@ from ringwise.core.errors import QuorumNotReached, UnknownOutcome
 redis = redis_fixture
 
 
-def run(*lines: str, node: FakeNode | None = None) -> list[bytes]:
-    connection = Connection(node or FakeNode())
+def run(*lines: str, node: FakeNode | None = None, connection: Connection | None = None) -> list[bytes]:
+    connection = connection or Connection(node or FakeNode())
     return [connection.run(*line.split()) for line in lines]
 
 
-def test_value_and_all_that_belongs_to_it_are_copied_and_the_source_stays() -> None:
-    connection = Connection(FakeNode())
+@on_both_paths
+def test_value_and_all_that_belongs_to_it_are_copied_and_the_source_stays(is_real: bool) -> None:
+    connection = at_the_present_time(is_real)
     connection.run("RW.PUT", "a", "v", "TYPE", "text/plain", "FLAGS", "7", "EX", "100")
+    expiry_ms = connection.node.now.wall_ms + 100_000
     assert connection.run("COPY", "a", "b") == b":1\r\n"
     reply = connection.run("RW.GET", "b")
-    for part in (b"$1\r\nv\r\n", b"text/plain", b"flags\r\n:7", b"ttl_ms\r\n:100000"):
+    for part in (
+        b"$1\r\nv\r\n",
+        b"text/plain",
+        b"flags\r\n:7",
+        b"ttl_ms\r\n:%d" % (expiry_ms - connection.node.now.wall_ms),
+    ):
         assert part in reply
     assert connection.run("GET", "a") == connection.run("GET", "b")
 
 
-def test_every_type_goes_under_another_name() -> None:
+@on_both_paths
+def test_every_type_goes_under_another_name(is_real: bool) -> None:
     lines = ["INCRBY n 4", "INCR n", "RENAME n m", "INCR m", "SADD s x y", "EXPIRE s 100", "RENAME s t", "SCARD t", "TTL t",
              "PFADD h x y z", "RENAME h i", "PFADD i x", "PFCOUNT i", "EXISTS n s h",
              "HSET f a 1 b 2", "HINCRBY f a 4", "EXPIRE f 100", "RENAME f g", "HGET g a", "HINCRBY g a 1", "HLEN g", "TTL g",
              "ZADD z 1 a 2.5 b", "ZINCRBY z 3 a", "COPY z y", "ZRANGE y 0 -1 WITHSCORES", "ZINCRBY y 1 a",
              "EXISTS f z"]  # fmt: skip
-    assert run(*lines) == [
+    assert run(*lines, connection=at_the_present_time(is_real)) == [
         b":4\r\n", b":5\r\n", b"+OK\r\n", b":6\r\n", b":2\r\n", b":1\r\n", b"+OK\r\n", b":2\r\n", b":100\r\n",
         b":1\r\n", b"+OK\r\n", b":0\r\n", b":3\r\n", b":0\r\n",
         b":2\r\n", b":5\r\n", b":1\r\n", b"+OK\r\n", b"$1\r\n5\r\n", b":6\r\n", b":2\r\n", b":100\r\n",
@@ -50,7 +60,7 @@ def test_every_type_goes_under_another_name() -> None:
 
 def renaming(lines: list[str], meanwhile: list[str]) -> tuple[Connection, FakeNode]:
     """RENAME a b, with commands of another connection after the read of its source."""
-    node = FakeNode()
+    node = FakeNode(ordered=True)
     run(*lines, node=node)
     node.delay = True
     connection = Connection(node)
@@ -117,7 +127,7 @@ def test_a_source_that_is_not_deleted_is_no_refusal(failure: QuorumNotReached | 
 
 def test_a_member_that_was_taken_and_not_added_is_no_refusal() -> None:
     """SMOVE is two steps as well."""
-    node = FakeNode()
+    node = FakeNode(ordered=True)
     run("SADD a m", node=node)
     node.delay = True
     connection = Connection(node)
@@ -127,18 +137,18 @@ def test_a_member_that_was_taken_and_not_added_is_no_refusal() -> None:
     assert connection.finish().startswith(b"-UNKNOWN outcome: 1 of 2 keys were written")
 
 
-def test_later_commands_of_the_connection_on_both_keys_wait() -> None:
-    node = FakeNode()
-    run("SET a 1", node=node)
-    node.delay = True
-    connection = Connection(node)
+@on_both_paths
+def test_later_commands_of_the_connection_on_both_keys_wait(is_real: bool) -> None:
+    connection = at_the_present_time(is_real, delay=True)
+    connection.run("SET", "a", "1")
+    connection.finish()
     lines = ("RENAME a b", "GET b", "EXISTS a", "COPY b a", "GET a")
-    connection.session.receive(b"".join(request(*line.split()) for line in lines))
-    assert connection.finish() == b"+OK\r\n$1\r\n1\r\n:0\r\n:1\r\n$1\r\n1\r\n"
+    replies = connection.send(b"".join(request(*line.split()) for line in lines)) + connection.finish()
+    assert replies == b"+OK\r\n$1\r\n1\r\n:0\r\n:1\r\n$1\r\n1\r\n"
 
 
 def test_the_level_is_that_of_the_command() -> None:
-    node = FakeNode()
+    node = FakeNode(ordered=True)
     run("SET a 1", "RW.AT all RENAME a b", node=node)
     assert {level for _, _, level in node.log[1:]} == {"all"}
 
@@ -150,8 +160,10 @@ def test_a_database_that_is_not_there_is_refused_as_by_redis(redis: Path, line: 
     theirs.close()
 
 
-def test_a_copy_goes_to_another_database_and_leaves_this_one(redis: Path) -> None:
-    theirs, ours = RealRedis(redis), Connection(FakeNode())
+@pytest.mark.parametrize("level", ["quorum", "one"])
+def test_a_copy_goes_to_another_database_and_leaves_this_one(redis: Path, level: str) -> None:
+    theirs, ours = RealRedis(redis), RealConnection()
+    ours.run("RW.CONSISTENCY", level)
     theirs.send(request("FLUSHALL"), 1)
     lines = ["SET a 1", "COPY a a DB 3", "COPY a a DB 3", "COPY a b DB 3 DB 0", "GET b", "COPY a c DB 0 DB 3", "EXISTS c",
              "INCR a", "SELECT 3", "GET a", "GET c", "EXISTS b", "SADD a m", "COPY a a DB 0", "COPY a a DB 3",
@@ -184,7 +196,8 @@ def test_the_destination_is_linearizable_where_only_one_client_may_create_it(lin
     assert ("place", b"b", level) in node.log
 
 
-def test_renamenx_leaves_both_keys_if_the_destination_exists() -> None:
+@on_both_paths
+def test_renamenx_leaves_both_keys_if_the_destination_exists(is_real: bool) -> None:
     lines = (
         "SET a 1",
         "SET b 2",
@@ -195,7 +208,7 @@ def test_renamenx_leaves_both_keys_if_the_destination_exists() -> None:
         "RENAMENX a c",
         "RENAMENX c c",
     )
-    assert run(*lines)[2:] == [
+    assert run(*lines, connection=at_the_present_time(is_real))[2:] == [
         b":0\r\n", b"*2\r\n$1\r\n1\r\n$1\r\n2\r\n", b":1\r\n", b"*2\r\n$-1\r\n$1\r\n1\r\n", b"-ERR no such key\r\n",
         b":0\r\n",
     ]  # fmt: skip
@@ -212,7 +225,7 @@ def test_a_copy_goes_to_another_bucket() -> None:
 
 
 def test_move_takes_a_key_to_a_bucket_that_lacks_it():
-    client = Client()
+    client = Client(FakeNode(ordered=True))
     client("SET k v EX 100")
     assert [client("MOVE k 1"), client("EXISTS k"), client("MOVE k 1")] == [1, 0, 0]
     client("SET k other")

@@ -10,6 +10,7 @@ import pytest
 from tests.server.differential import RealRedis
 from tests.server.differential import redis as redis
 from tests.server.fake import FakeNode, request
+from tests.server.real_node import at_the_present_time, on_both_paths
 from tests.server.redis_client import Client
 
 from ringwise.core.errors import QuorumNotReached
@@ -48,7 +49,7 @@ class TestScan:
         assert sorted(scan_all(client)) == sorted(scan_all(client, "COUNT", "7")) == ALIVE
 
     def test_a_page_without_count_has_a_hundred_keys(self) -> None:
-        client = Client()
+        client = Client(FakeNode(ordered=True))
         client("MSET", *(str(n // 2) for n in range(300)))
         assert len(client("SCAN 0")[1]) == 100
 
@@ -129,12 +130,13 @@ class TestOrder:
             seen = b":3\r\n" if command == "DBSIZE" else b"*3\r\n"
             assert output.startswith(b"+OK\r\n" * 3 + seen) and output.endswith(b"+OK\r\n:4\r\n")
 
-    def test_in_a_batch_too(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    @on_both_paths
+    def test_in_a_batch_too(self, monkeypatch: pytest.MonkeyPatch, is_real: bool) -> None:
         monkeypatch.setattr("ringwise.server.execute.walk.PAGE_NAMES", 1)
-        client = Client(FakeNode(delay=True), protocol=2)
+        connection = at_the_present_time(is_real, delay=True)
         pipeline = ["MULTI", "SET a v", "SET b v", "DBSIZE", "SET c v", "GET c", "DBSIZE", "EXEC", "DBSIZE"]
-        output = client.connection.send(b"".join(request(*line.split()) for line in pipeline))
-        output += client.connection.finish()
+        output = connection.send(b"".join(request(*line.split()) for line in pipeline))
+        output += connection.finish()
         replies = b"*6\r\n+OK\r\n+OK\r\n:2\r\n+OK\r\n$1\r\nv\r\n:3\r\n" + b":3\r\n"
         assert output == b"+OK\r\n" + b"+QUEUED\r\n" * 6 + replies
 

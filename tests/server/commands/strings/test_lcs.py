@@ -4,7 +4,8 @@ import random
 
 from tests.server.differential import RealRedis
 from tests.server.differential import redis as redis
-from tests.server.fake import Connection, FakeNode, request
+from tests.server.fake import request
+from tests.server.real_node import RealConnection
 
 from ringwise.server.commands.strings.lcs import BYTES_MAX
 
@@ -22,7 +23,7 @@ OPTIONS = [
 
 
 def test_the_same_replies_as_redis(redis):
-    rng, ours, theirs = random.Random(1), Connection(FakeNode()), RealRedis(redis)
+    rng, ours, theirs = random.Random(1), RealConnection(), RealRedis(redis)
     theirs.send(request("FLUSHALL"), 1)
     for _ in range(60):
         a, b = (bytes(rng.choices(b"ab\0\xff", k=rng.choice([0, 1, 5, 40, 200]))) for _ in range(2))
@@ -33,7 +34,7 @@ def test_the_same_replies_as_redis(redis):
 
 
 def test_long_values_are_refused():
-    ours = Connection(FakeNode())
+    ours = RealConnection()
     ours.run("MSET", "a", "x" * (BYTES_MAX - 2), "b", "xy")
     assert ours.run("LCS", "a", "b") == b"$1\r\nx\r\n"
     ours.run("APPEND", "b", "z")
