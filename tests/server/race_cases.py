@@ -101,7 +101,7 @@ CASES = {
     "lrem": [(SHORT_LIST, "LREM $k 1 m$j")],
     "lset": [(SHORT_LIST, "LSET $k 0 n", "LPOP $k")],
     "ltrim": [(SHORT_LIST, "LTRIM $k 1 -1", "LPOP $k")],
-    "move": [(TEXT, "MOVE $k 1")],
+    "move": [(TEXT, "RW.AT local_quorum MOVE $k 1")],
     "msetnx": [(ABSENT, "MSETNX $k $i")],
     "persist": [(EXPIRING, "PERSIST $k")],
     "pexpire": [(HASH, "PEXPIRE $k ${j}000000 NX")],

@@ -58,7 +58,7 @@ class Alone:
     """The single node. A state is what its keys show, and the lines of RW.INCR that they remember."""
 
     def __init__(self, case):
-        self._node, self._records = FakeNode(), {}
+        self._node, self._records = FakeNode(ordered=True), {}
         self._connection = Connection(self._node)
         self.lines = prepared(self._ask, case, KEYS)
         self.first = self._state(frozenset())
@@ -66,7 +66,7 @@ class Alone:
 
     def _ask(self, line):
         reply = parsed(self._connection.send(encoded(line)))[-1]
-        assert not str(reply).startswith(("-ERR syntax", "-ERR wrong", "-ERR unknown", "-NOSCRIPT")), reply
+        assert not str(reply).startswith(("-ERR syntax", "-ERR wrong", "-ERR unknown", "-NOSCRIPT", "-NOQUORUM")), reply
         return reply
 
     def _state(self, counted):

@@ -169,7 +169,7 @@ def test_if_the_step_of_a_group_fails_each_of_its_commands_says_so():
         (0, "DEL h; HSET h f 1; SELECT 1; DEL h; HSET h f 1", 1),
         (0, "DEL h; HSET h f 1; DBSIZE", 1),
         (0, "SELECT 0; MSET a 1 b 2", 0),
-        (0, "SELECT 2; MSET a 1 b 2", 1),
+        (0, "DBSIZE; MSET a 1 b 2", 1),
     ],
 )
 def test_a_group_that_a_command_without_keys_divides_is_counted(bucket, lines, count):

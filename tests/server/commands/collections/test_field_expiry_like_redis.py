@@ -34,7 +34,7 @@ def pass_time(theirs, wall_ms):
 
 @pytest.mark.parametrize(("protocol", "indexed_bytes"), [(2, NEVER), (3, ALWAYS), (2, 300)])
 def test_the_same_replies_while_time_passes(theirs, protocol, indexed_bytes):
-    rng, node, now_s = random.Random(indexed_bytes), FakeNode(), BEGIN_S
+    rng, node, now_s = random.Random(indexed_bytes), FakeNode(ordered=True), BEGIN_S
     ours = Connection(node)
     ours.run("HELLO", str(protocol))
     theirs(f"HELLO {protocol}")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import cProfile
 import random
-import time
 
 import pytest
 from tests.core.forms import ALWAYS, NEVER, opening
@@ -13,6 +12,7 @@ from tests.server.differential import redis as redis
 from tests.server.fake import Connection, FakeNode, request
 from tests.server.list_commands import random_list_command, random_pop_command
 from tests.server.racing import Racing, parsed, says
+from tests.server.real_node import at_the_present_time, on_both_paths
 from tests.server.redis_client import Client
 
 from ringwise.core.data.collections import tree
@@ -35,10 +35,10 @@ def small_parts(monkeypatch):
 
 @pytest.mark.parametrize(("protocol", "form"), [(2, NEVER), (3, ALWAYS)])
 @pytest.mark.usefixtures("small_parts")
-def test_the_same_replies_as_redis(redis, protocol, form):
-    rng, node = random.Random(protocol), FakeNode()
-    node.now.wall_ms = time.time_ns() // 1_000_000
-    ours, theirs = Connection(node), RealRedis(redis)
+@on_both_paths
+def test_the_same_replies_as_redis(redis, protocol, form, is_real):
+    rng = random.Random(protocol)
+    ours, theirs = at_the_present_time(is_real), RealRedis(redis)
     ours.run("HELLO", str(protocol))
     theirs.send(request("HELLO", str(protocol)) + request("FLUSHALL"), 2)
     with opening(form):

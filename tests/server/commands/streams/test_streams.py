@@ -16,6 +16,7 @@ from tests.server.differential import redis as redis
 from tests.server.fake import Connection, FakeNode, request
 from tests.server.http_client import Http
 from tests.server.racing import Racing, says
+from tests.server.real_node import at_the_present_time, on_both_paths
 from tests.server.redis_client import Client
 from tests.server.stream_commands import StreamCommands, are_alike
 
@@ -45,9 +46,11 @@ def small_parts(monkeypatch):
 
 @pytest.mark.parametrize(("protocol", "form"), [(2, NEVER), (3, ALWAYS)])
 @pytest.mark.usefixtures("small_parts")
-def test_the_same_replies_as_redis(redis, protocol, form):
-    node = FakeNode()
-    ours, theirs = Connection(node), RealRedis(redis)
+@on_both_paths
+def test_the_same_replies_as_redis(redis, protocol, form, is_real):
+    ours, theirs = at_the_present_time(is_real), RealRedis(redis)
+    node = ours.node
+    clock = ours.cluster if is_real else node.now
     ours.run("HELLO", str(protocol))
     theirs.send(request("HELLO", str(protocol)) + request("FLUSHALL"), 2)
     commands = StreamCommands(random.Random(protocol))
@@ -55,7 +58,7 @@ def test_the_same_replies_as_redis(redis, protocol, form):
         for _ in range(300):
             lines = commands.pipeline(may_block=False)
             data = b"".join(request(*line) for line in lines)
-            node.now.wall_ms = time.time_ns() // 1_000_000
+            clock.wall_ms = time.time_ns() // 1_000_000
             got = ours.send(data)
             while ours.session.busy():
                 node.slices.go_on()
