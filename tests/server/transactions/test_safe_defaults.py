@@ -255,6 +255,13 @@ def test_a_multi_that_cannot_be_whole_is_refused_and_names_a_plain_pipeline(line
     assert client("MGET a b c") == [None, None, "0"]
 
 
+def test_the_availability_of_one_bucket_cuts_no_multi_on_another():
+    client = Racing(5).client()
+    client("RW.BUCKET SET 1 CONDITIONS ordered; RW.BUCKET SET 3 CONDITIONS ordered; SELECT 1")
+    assert "send a plain pipeline" in client("MULTI; SELECT 2; INCR a; INCR b; EXEC")
+    assert client("MULTI; SELECT 3; INCR a; INCR b; EXEC") == ["OK", 1, 1]
+
+
 def test_a_multi_may_select_its_own_bucket_list_its_keys_or_only_flush():
     client = Racing(5).client()
     replies = client("MULTI; SET a 1; SELECT 0; KEYS *; SET b 2; DBSIZE; SCAN 0 MATCH b; DEL a; RANDOMKEY; EXEC")

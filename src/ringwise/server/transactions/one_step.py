@@ -15,6 +15,7 @@ from ringwise.core.operations.group import NoStep, no_step
 from ringwise.core.peers.scripts import digest_of
 from ringwise.core.sink import OWN_COPY
 from ringwise.core.slices import paced_if_many
+from ringwise.server.access.screening import selected_after
 from ringwise.server.commands import pubsub, scripts
 from ringwise.server.connection.command_queue import Watch
 from ringwise.server.connection.order import Order
@@ -259,7 +260,13 @@ class OneStep:
         on_keys = (each for each, line in commands if each and (each.role or each.all_keys or each.keys_of(line)))
         if not [*islice(on_keys, 1, 2)]:
             return Cut("")
-        return CommandError(NOT_WHOLE.format(reason)) if self._is_safe else Cut(reason)
+        return CommandError(NOT_WHOLE.format(reason)) if self._is_safe or self._selects_safe_bucket() else Cut(reason)
+
+    def _selects_safe_bucket(self) -> bool:
+        """Returns whether a SELECT leads to another bucket, for which nobody has chosen availability."""
+        node = self._call.node
+        selected = {selected_after(node, line).bucket for line in paced_if_many(self._commands)} - {node.bucket}
+        return not all(each.prefers_availability(self._call.client.level_in(each)) for each in selected)
 
     def _beyond_limit(self, failure: Failure) -> Exception:
         """Returns what to raise for a transaction that is too large. Deletions may still go key by key (R23)."""
