@@ -27,7 +27,7 @@ from ringwise.sim.machine import DiskImage, Machine
 from ringwise.sim.mixed_workload import Pipeline
 from ringwise.sim.nemesis import Nemesis
 from ringwise.sim.network import Quality
-from ringwise.sim.scenario import Scenario
+from ringwise.sim.scenario import POWER_SHARE, Scenario
 from ringwise.sim.simulator import Report, Simulation
 from ringwise.sim.small_ring import small_ring
 
@@ -48,7 +48,7 @@ class CopySimulation(Simulation):
         rng = random.Random(seed)
         scenario = Scenario(NODES, spares=NODES, hints=True, collection=True, witnessed=False, timer_gap_ms=50.0)
         network = Quality(rng.choice((0.1, 0.5, 5.0)))
-        scenario = replace(scenario, power=rng.random() < 0.5, work_ms=rng.choice((0.3, 10.0)), network=network)
+        scenario = replace(scenario, power=rng.random() < POWER_SHARE, work_ms=rng.choice((0.3, 10.0)), network=network)
         super().__init__(seed, scenario, rng, write)
         self.command += " --copies"
         self.kind = KINDS[seed % len(KINDS)]

@@ -25,7 +25,7 @@ from ringwise.sim.machine import Machine
 from ringwise.sim.mixed_workload import Pipeline
 from ringwise.sim.nemesis import Nemesis
 from ringwise.sim.network import Quality
-from ringwise.sim.scenario import Scenario
+from ringwise.sim.scenario import POWER_SHARE, Scenario
 from ringwise.sim.simulator import Report, Simulation
 from ringwise.sim.small_ring import small_ring
 
@@ -51,7 +51,7 @@ class HealingSimulation(Simulation):
         scenario = Scenario(
             hosts * processes,
             processes=processes,
-            power=rng.random() < 0.5,
+            power=rng.random() < POWER_SHARE,
             work_ms=rng.choice((0.3, 10.0)),
             network=Quality(rng.choice((0.1, 0.5, 5.0))),
             timer_gap_ms=50.0,

@@ -11,6 +11,7 @@ from ringwise.sim.workload import COUNTERS, DATACENTER_LEVELS, DELETIONS, FLUSHE
 from ringwise.storage.log.commitlog import SyncMode
 
 SCANS = 0.1
+POWER_SHARE = 0.8  # of the histories. They have power failures, and the default sync mode.
 MIXES = (FLUSHES, COUNTERS, replace(DELETIONS, scans=SCANS), replace(POLICIES, scans=SCANS), Mix(scans=SCANS))
 REMOVED_ROWS_FEW = 5
 LONG_TURN_MS = 3.0  # many commands of many clients come within it (B5)
@@ -54,7 +55,7 @@ class Scenario:
         mix = MIXES[seed % len(MIXES)]
         scenario = Scenario(
             nodes=max(nodes_min, rng.choice((3, 3, 3, 4, 5))),
-            power=rng.random() < 0.5,
+            power=rng.random() < POWER_SHARE,
             work_ms=rng.choice((0.3, 2.0, 10.0)),
             turn_ms=LONG_TURN_MS if seed // len(MIXES) % 3 == 1 else 0.05,
             network=Quality(rng.choice((0.1, 0.5, 5.0)), rng.choice((0.1, 1.0))),
