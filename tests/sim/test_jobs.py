@@ -1,9 +1,10 @@
-"""Histories of workers pass, and find a job that is given twice or lost when a rule of R2 or R19 is taken out."""
+"""Histories of workers pass, and find a job that is given twice or lost when a rule of R2, R19 or R23 is taken out."""
 
 import pytest
 from tests.running.seeds import find_seed
 from tests.sim.planted import violates
 
+from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.replication.receipts import Receipts
@@ -15,13 +16,22 @@ def a_stale_owner_goes_on_with_a_fallback_node(patch):
     patch.setattr(LeasedKeys, "has_regained_majority", lambda *_: False)
 
 
+def a_pop_needs_no_majority(patch):
+    patch.setattr(Bucket, "agreed", lambda _self, level: level)
+
+
 def no_step_has_a_receipt(patch):
     patch.setattr(Receipts, "send", lambda *_: False)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("fault", "check"), [(a_stale_owner_goes_on_with_a_fallback_node, "given"), (no_step_has_a_receipt, "taken")]
+    ("fault", "check"),
+    [
+        (a_stale_owner_goes_on_with_a_fallback_node, "given"),
+        (a_pop_needs_no_majority, "given"),
+        (no_step_has_a_receipt, "taken"),
+    ],
 )
 def test_random_seeds_find_a_planted_fault(fault, check, monkeypatch):
     with monkeypatch.context() as patch:

@@ -12,7 +12,7 @@ A seed determines a whole history. Read simulator.py first.
     checks                       the promises, one check for each
     mixed, mixed_workload, races, backups, small_ring        histories that combine features
     streams, messages, patches, slices                       further features of these histories
-    jobs                         histories of workers, while one owner is cut off or killed
+    jobs                         histories of workers, while one owner is away or the cluster is split
     copies                       histories in which a disk is put back, cloned or moved
     healing                      histories in which the cluster heals without an operator
     crash_points                 a power failure at each durable step of a change of the members

@@ -10,7 +10,7 @@
     python -m ringwise.sim --mixed                     200 seeds, each with a combination of features
     python -m ringwise.sim --races                     the same with only racing steps, and more faults that hit them
     python -m ringwise.sim --across                    the same, with steps across groups
-    python -m ringwise.sim --queues                    200 seeds with workers, while one owner is cut off or killed
+    python -m ringwise.sim --queues                    200 seeds with workers, while one owner is away or the cluster is split
     python -m ringwise.sim --impatient                 200 seeds with clients that give up, and write again through another node
     python -m ringwise.sim --copies                    200 seeds in which a disk is put back, cloned or moved
     python -m ringwise.sim --healing                   200 seeds in which the cluster heals without an operator
@@ -66,7 +66,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--mixed", action="store_true", help="each seed draws a combination of features")
     parser.add_argument("--races", action="store_true", help="as --mixed, with only racing steps and more faults")
     parser.add_argument("--across", action="store_true", help="as --races, with steps across groups")
-    parser.add_argument("--queues", action="store_true", help="workers take jobs while one owner is cut off or killed")
+    parser.add_argument("--queues", action="store_true", help="workers take jobs amid kills and partitions")
     parser.add_argument("--impatient", action="store_true", help="clients give up, and write through another node")
     parser.add_argument("--copies", action="store_true", help="a disk is put back, cloned or moved")
     parser.add_argument("--healing", action="store_true", help="the cluster heals without an operator")

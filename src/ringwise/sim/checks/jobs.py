@@ -1,7 +1,8 @@
-"""Workers at the default level, while one node at a time is cut off or dead (R2, R19).
+"""Workers at the default level, while one node is cut off or dead, or the cluster is split (R19, R23).
 
 given      no job, no reply of INCR and no state that a WATCH has seen goes to two clients
-taken      a pop has a known outcome unless its own node fails, and only the other pops account for missing jobs
+taken      a pop has a known outcome unless its own node fails or the cluster is split, and only the other pops account for
+           missing jobs
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
