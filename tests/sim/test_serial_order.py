@@ -74,6 +74,21 @@ def test_a_step_on_a_group_is_whole_or_absent_for_good(steps, last, is_right):
     assert fits(("SET a 10", OK, -9, -1), *steps, ("MGET a b c", last), has_faults=True) == is_right
 
 
+def test_a_move_is_seen_whole_and_a_rename_without_a_source_is_a_read():
+    move = ("SADD a m", 1, -9, -1), ("SMOVE a b m", 1)
+    assert fits(*move, ("SUNION a b", [b"m"]), ("EXISTS a b", 1))
+    assert not fits(*move, ("SUNION a b", []), ("EXISTS a b", 1))
+    assert not fits(*move, ("EXISTS a b", 2), ("EXISTS a b", 1))
+    missed = "RENAME a b", Exception("ERR no such key")
+    assert fits(("MSET a 1 b 2", OK), missed, ("MGET a b", [b"1", b"2"]))
+    assert not fits(("MSET a 1 b 2", OK, -9, -1), missed, ("MGET a b", [b"1", b"2"]))
+
+
+def test_a_store_that_would_change_nothing_now_may_come_later():
+    before = ("SADD a m", 1, -9, -8), ("SUNIONSTORE c a", 1, -7, -6)
+    assert fits(*before, ("SUNIONSTORE c a", 1), ("SMOVE c b m", 1), ("SMEMBERS c", [b"m"]))
+
+
 def test_the_ids_of_a_stream_grow_and_its_group_gives_an_entry_once():
     first, second = [b"9-0", [b"n", b"1"]], [b"10-0", [b"n", b"2"]]
     added, take = [("XADD k * n 1", b"9-0"), ("XADD k * n 2", b"10-0")], "XREADGROUP GROUP g c COUNT 1 STREAMS k >"
@@ -81,3 +96,4 @@ def test_the_ids_of_a_stream_grow_and_its_group_gives_an_entry_once():
     assert fits(*added, (take, [[b"k", [second]]]), (take, [[b"k", [first]]]), last)
     assert not fits(*added, (take, [[b"k", [first]]]), (take, [[b"k", [first]]]), last)
     assert not fits((*added[0], 20, 30), added[1], last)
+    assert fits(("XADD k * n 1", UNKNOWN), added[1], last, has_faults=True)

@@ -33,7 +33,7 @@ SHOWN_MAX = 6  # calls
 
 Command: TypeAlias = tuple[bytes, ...]  # without the key: (b"SET", b"a", b"NX")
 Reply: TypeAlias = "bytes | int | frozenset[bytes] | tuple[Reply, ...] | None"
-OK = b"OK"  # the only reply that a command can get both when it changes the state, and when it does not
+OK = b"OK"
 Fact: TypeAlias = bytes | None  # a value
 
 
@@ -67,6 +67,10 @@ class Model[State: Reply](ABC):
         """Returns each reply that the command can get in this state, mapped to the state after it. It is empty if Redis
         refuses.
         """
+
+    def hides_change(self, call: Call) -> bool:
+        """Returns whether the call could get its reply both when it changes the state, and when it does not."""
+        return call.reply == OK
 
     def lost_facts(self, before: State, after: State) -> list[Fact]:
         """Returns the facts that hold in the state `before`, but not in `after`. The default of none turns the look-ahead off."""
@@ -285,7 +289,7 @@ class _Search[State: Reply]:
         for number in candidates:
             successor = self._successor(last, (last.state, last.unknown_calls, ()), number)
             if successor:
-                if successor.state == last.state and self.calls[number].reply != OK:
+                if successor.state == last.state and not self.model.hides_change(self.calls[number]):
                     yield successor
                     return
                 successors.append(successor)

@@ -5,13 +5,15 @@ serial     one Redis would give their replies for some order of them, in which e
 """
 
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, TypeAlias, cast
 
 from ringwise.sim.checks.linearizability import OK, Call, Command, Model, Reply, check
 from ringwise.sim.history import Operation, Violation
 
 State: TypeAlias = tuple[tuple[bytes, Any], ...]  # keys and values: bytes, a frozenset or a tuple
-READS = frozenset({b"GET", b"MGET", b"SMEMBERS", b"LRANGE"})
+READS = frozenset({b"GET", b"MGET", b"SMEMBERS", b"LRANGE", b"EXISTS", b"SUNION"})
+NO_SUCH_KEY = "ERR no such key"  # RENAME has run, and the model replies None.
 
 
 def check_serial_order(operations: Sequence[Operation], has_faults: bool = False) -> Iterator[Violation]:
@@ -21,8 +23,11 @@ def check_serial_order(operations: Sequence[Operation], has_faults: bool = False
     operations must succeed.
     """
     key = operations[0].key
-    ids = [each.reply for each in operations if each.call[0] == b"XADD" and each.outcome == "ok"]
-    ids.sort(key=lambda each: [*map(int, each.split(b"-"))])
+    operations = [replace(each, outcome="ok") if each.error == NO_SUCH_KEY else each for each in operations]
+    added = {each.reply for each in operations if each.call[0] == b"XADD" and each.outcome == "ok"}
+    # Only a read tells the id of an XADD with an unknown outcome.
+    added |= {id_ for each in operations if each.call[0] == b"XRANGE" for id_, _ in each.reply or ()}
+    ids = sorted(added, key=lambda each: [*map(int, each.split(b"-"))])
     if failed := [each for each in operations[-1 if has_faults else 0 :] if each.outcome != "ok"]:
         yield Violation("serial", key, f"{failed[0]} fails, although no fault is active", (failed[0],))
     elif explanation := check(filter(None, [_call_of(each, ids) for each in operations]), Keys()):
@@ -51,7 +56,10 @@ def _call_of(operation: Operation, ids: list[bytes]) -> Call | None:
     if outcome != "ok":
         is_read = all(line[0] in READS for line in lines)
         return None if is_read else Call(operation.number, operation.began_ms, 0.0, command, None, "unknown")
-    shown = [frozenset(each) if line[0] == b"SMEMBERS" else each for line, each in zip(lines, replies, strict=True)]
+    shown = [
+        frozenset(each) if line[0] in (b"SMEMBERS", b"SUNION") else each
+        for line, each in zip(lines, replies, strict=True)
+    ]
     return Call(operation.number, operation.began_ms, operation.ended_ms, command, _frozen(shown, ids))
 
 
@@ -71,7 +79,7 @@ def _frozen(reply: Any, ids: list[bytes]) -> Reply:
 
 
 class Keys(Model[State]):
-    """Some keys of one Redis. A command is a step: lines with their keys, and ; between them. No value is written twice."""
+    """Some keys of one Redis. A command is a step: lines with their keys, and ; between them. No string is written twice."""
 
     absent = ()
 
@@ -79,6 +87,9 @@ class Keys(Model[State]):
         keys = dict(state)
         replies = tuple(_run(keys, line.split()) for line in b" ".join(command).split(b";"))
         return {replies: tuple(sorted((key, value) for key, value in keys.items() if value))}
+
+    def hides_change(self, call: Call) -> bool:
+        return call.command[0] == b"SUNIONSTORE"
 
 
 def _run(keys: dict[bytes, Any], line: Sequence[bytes]) -> Any:
@@ -92,6 +103,26 @@ def _run(keys: dict[bytes, Any], line: Sequence[bytes]) -> Any:
             return tuple(map(keys.get, names))
         case b"DEL", *names:
             return sum(keys.pop(name, None) is not None for name in names)
+        case b"EXISTS", *names:
+            return sum(name in keys for name in names)
+        case b"SUNION", *names:
+            return frozenset(member for name in names for member in keys.get(name, ()))
+        case b"SUNIONSTORE", target, *names:
+            keys[target] = run(b"SUNION", *names)
+            return len(keys[target])
+        case b"SMOVE", source, target, member:
+            if is_member := member in keys.get(source, ()):
+                keys[source] -= {member}
+                run(b"SADD", target, member)
+            return int(is_member)
+        case b"RENAME", source, target:
+            if source not in keys:
+                return None
+            keys[target] = keys.pop(source)
+            return OK
+        case b"MSET", *pairs:
+            keys.update(zip(pairs[::2], pairs[1::2], strict=True))
+            return OK
         case b"MSETNX", first, value, second, other:
             if is_free := keys.keys().isdisjoint((first, second)):
                 keys.update({first: value, second: other})
@@ -165,8 +196,8 @@ def _run_on_key(state: Any, call: tuple[bytes, ...]) -> tuple[Any, Any]:
             was_set = bool(edited[at] & mask)
             edited[at] = edited[at] | mask
             return bytes(edited), int(was_set)
-        case b"SADD", member:
-            return frozenset({*(state or ()), member}), int(member not in (state or ()))
+        case b"SADD", *members:
+            return (larger := frozenset({*(state or ()), *members})), len(larger) - len(state or ())
         case b"LRANGE", *_:
             return state, state or ()
         case b"XADD", b"*", *fields:  # a stream is its entries, and how many of them its group has given out
