@@ -2,8 +2,10 @@
 
 import pytest
 from tests.running.seeds import find_seed
+from tests.sim.planted import violates
 
 from ringwise.core.transactions import coordinator, recovery
+from ringwise.server.execute.shapes import PlanFunction
 from ringwise.sim.mixed import run_across, run_races
 
 
@@ -17,6 +19,12 @@ def test_a_history_passes(seed):
 def test_a_decision_that_is_not_agreed_is_found(module, commits, monkeypatch):
     monkeypatch.setattr(module, "decide", lambda _run, _bucket, _key, **_: commits)
     assert find_seed(lambda seed: run_across(seed).violations, range(1, 60))
+
+
+@pytest.mark.long
+def test_a_move_or_an_mset_that_goes_key_by_key_is_found(monkeypatch):
+    monkeypatch.setattr(PlanFunction, "_is_transaction", lambda *_: False)
+    assert find_seed(lambda seed: violates(run_across(seed), "serial"), range(1, 60))
 
 
 @pytest.mark.found_a_bug

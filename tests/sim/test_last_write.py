@@ -42,6 +42,10 @@ def violations(kind, commands, shown, **options):
         ("SET a > unknown; SET b", {b"a", b"b"}),
         ("SET a; SET b > refused", {b"a"}),
         ("SET a; SET b NX > nil", {b"a"}),
+        ("SET a; MSET @ b @+ c", {b"b"}),
+        ("SET a; MULTI ;SET @ b ;SET @+ c ;EXEC", {b"b"}),
+        ("SET a; MULTI ;DEL @ ;SET @+ c ;EXEC", {None}),
+        ("SET a; SET b GET > nil", {b"b"}),
         ("SET a; DEL > 0", {None}),
         ("SET a; DEL > unknown", {b"a", None}),
         ("SET a; SET b PX 500", {None}),
@@ -63,7 +67,6 @@ def test_the_values_that_a_string_may_show(commands, right):
         ("list", "RPUSH a; LPUSH b", [b"b", b"a"], [b"b"]),
         ("list", "RPUSH a", [b"a"], [b"a", b"a"]),
         ("list", "RPUSH a b; LPOP > a", [b"b"], [b"a", b"b"]),
-        ("list", "RPUSH a b; LPOP > a &; LPOP > a @", [b"b"], []),
         ("list", "RPUSH a b; LPOP > unknown", [b"b"], []),
         ("list", "RPUSH a b; LPOP > unknown", [b"a", b"b"], [b"a"]),
         ("list", "LPUSH a b; RPOP > unknown; RPOP > unknown", [], [b"a"]),
@@ -84,6 +87,19 @@ def test_each_part_of_a_key_counts(kind, commands, right, wrong):
 def test_a_pop_gets_nothing_of_a_refused_push():
     assert violations("list", "RPUSH a > unknown; LPOP > a", []) == []
     assert violations("list", "RPUSH a > refused; LPOP > a", []) == ["last"]
+
+
+def test_two_pops_get_one_element_only_where_availability_was_chosen():
+    commands = "RPUSH a b; LPOP > a &; LPOP > a @"
+    assert violations("list", commands, [b"b"]) == ["given"]
+    assert violations("list", commands, [b"b"], is_agreed=False) == []
+    assert violations("list", commands, [], is_agreed=False) == ["last"]
+
+
+def test_only_an_update_may_lose_to_an_earlier_write_and_only_right_after_a_fault():
+    assert violations("string", "SET a; SET b GET > nil", b"a", faults_ms=[-50]) == []
+    assert violations("string", "SET a; SET b GET > nil", b"a", faults_ms=[-5_000, 150]) == ["last"]
+    assert violations("string", "SET a; MSET @ b @+ c", b"a", faults_ms=[-50]) == ["last"]
 
 
 def test_writes_closer_than_the_skew_are_concurrent():

@@ -6,13 +6,17 @@ from tests.running.seeds import find_seed
 from tests.sim.planted import replace_operation, violates
 
 from ringwise.core.cluster import ring
+from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.leased_keys import LeasedKeys
+from ringwise.core.consensus.write_barrier import WriteBarriers
 from ringwise.core.leases.acquirer import Lease
 from ringwise.core.local.eviction import Eviction
 from ringwise.core.local.late_writes import LateWrites
 from ringwise.core.operations.strings import delete
+from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.repair.anti_entropy import PeerRepair
 from ringwise.core.updates.attempt import Attempt
+from ringwise.server.execute import shapes
 from ringwise.server.transactions.one_step import OneStep
 from ringwise.sim import __main__ as command
 from ringwise.sim import mixed, mixed_workload
@@ -58,6 +62,25 @@ def a_step_trusts_its_own_copies(patch):
     )
 
 
+def a_decision_needs_no_majority(patch):
+    patch.setattr(Bucket, "agreed", lambda _self, level: level)
+
+
+def a_read_goes_key_by_key(patch):
+    patch.setattr(shapes, "at_one_moment", lambda _view: None)
+
+
+def an_update_has_no_barrier(patch):
+    patch.setattr(WriteBarriers, "is_needed", lambda *_: False)
+
+
+def a_blind_write_has_an_old_stamp(patch):
+    """A barrier would make up for it, so the strings get no command that needs one, and there is none."""
+    an_update_has_no_barrier(patch)
+    patch.delitem(mixed_workload.AGREED_COMMANDS, "SET {new} GET")
+    patch.setattr(WorkingCopy, "stamp_to_overwrite", lambda self: self.stamp or self.clock.issue())
+
+
 def a_restore_takes_one_copy(patch):
     patch.setattr(reader, "merge_copies", lambda copies, *_: next(iter(copies.values()), b""))
 
@@ -72,6 +95,8 @@ def a_restore_takes_one_copy(patch):
         (an_update_has_the_stamp_of_the_clock, "nodes", "serial"),
         pytest.param(a_transaction_is_a_batch, "grouped", "serial", marks=pytest.mark.long),
         pytest.param(a_step_trusts_its_own_copies, "grouped", "serial", marks=pytest.mark.long),
+        pytest.param(a_decision_needs_no_majority, "data centres", "serial", marks=pytest.mark.long),
+        pytest.param(a_read_goes_key_by_key, "nodes,", "serial", marks=pytest.mark.long),
         pytest.param(a_restore_takes_one_copy, "backup", "restored", marks=pytest.mark.long),
     ],
 )
@@ -87,6 +112,19 @@ def test_random_seeds_find_dropped_late_writes(monkeypatch):
     monkeypatch.setattr(mixed_workload, "LINEARIZABLE_SHARE", 0.35)
     monkeypatch.setattr(mixed_workload, "TYPES", mixed_workload.TYPES | {"string": 1, "hash": 5, "set": 10})
     expect_found(late_writes_are_dropped, "7 nodes,", "last", monkeypatch)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", [an_update_has_no_barrier, a_blind_write_has_an_old_stamp])
+def test_random_seeds_find_a_step_that_loses_to_an_earlier_write(fault, monkeypatch):
+    """It takes a SET in a data centre that is cut off, and soon afterwards a step in the two others."""
+    monkeypatch.setattr(mixed, "FAULTS", ("cut data centre",))
+    monkeypatch.setattr(mixed, "KEYS", 300)
+    monkeypatch.setattr(mixed_workload, "TYPES", dict.fromkeys(mixed_workload.TYPES, 0) | {"string": 1})
+    monkeypatch.setattr(mixed_workload, "GAPS_MS", (300.0,))
+    monkeypatch.setitem(mixed_workload.COMMANDS, "string", {"SET {new}": 8})
+    monkeypatch.setattr(mixed_workload, "_ANY_TYPE", {"DEL": 1})
+    expect_found(fault, "3 data centres", "last", monkeypatch)
 
 
 def expect_found(fault, feature, check, monkeypatch):

@@ -30,7 +30,7 @@ from ringwise.sim.messages import Messages
 from ringwise.sim.mixed_workload import EXPIRY_MS_MAX, READS, TYPES, Pipeline, plan_key
 from ringwise.sim.nemesis import Nemesis
 from ringwise.sim.patches import plan_texts, small_pages
-from ringwise.sim.races import GROUPED, LEAD_MS, RACE_MS, STRUCK_MS, Races
+from ringwise.sim.races import GROUPED, LEAD_MS, RACE_MS, SAFE, STRUCK_MS, Races
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import INDEXED_BYTES_MIN, READ_ATTEMPTS, READ_PAUSE_MS, Report, Simulation
 from ringwise.sim.slices import frequent_pauses
@@ -40,8 +40,10 @@ from ringwise.sim.streams import Streams
 from ringwise.storage.engines import memory
 
 KEYS = 120
-RACES, GROUP_RACES = 16, 6  # the races without faults: on single keys, and on groups of keys
+RACES, GROUP_RACES = 14, 8  # the races without faults: on single keys, and on groups of keys
 STRIKES = "pause", "pause", "pause", "crash", "crash", "cut", "split", "mute"  # faults that hit a race
+RACE_LEVELS = SAFE, "strong"
+RACE_FAULTS = "partition", "partition", "cut data centre", "crash all"  # They come beside the strikes.
 RACE_STRIKES = 10  # in a history of races only
 SEQUENCES = 8  # keys with plain SETs between their updates
 FIBERS_MS = 30_000  # The last steps have so long to end.
@@ -107,7 +109,8 @@ class MixedSimulation(Simulation):
         self._races = Races(self.cluster, random.Random(-seed), keeping, self._ordered, "patches" in self._extras)
         self._messages = Messages(self.cluster, rng, keeping) if "messages" in self._extras else None
         self._texts: list[bytes] = []
-        self._streams = Streams(self.cluster, random.Random(f"streams {seed}"), keeping[-1]) if seed % 5 < 2 else None
+        streams = Streams(self.cluster, random.Random(f"streams {seed}"), keeping[-1], keeping[-1] in self._ordered)
+        self._streams = streams if seed % 5 < 2 else None
 
     def run(self) -> None:
         indexed_bytes = self._rng.choice((INDEXED_BYTES_MIN, indexed_collection.INDEX_FROM_BYTES_DEFAULT))
@@ -186,7 +189,9 @@ class MixedSimulation(Simulation):
         until_ms = from_ms + FAULTS_MS
         for number in range(KEYS):
             at_ms = rng.uniform(scheduler.now_ms, from_ms if number % 2 else until_ms)
-            self._keys.append(plan_key(cluster, rng, rng.choice(self._buckets), number, at_ms, until_ms + AFTER_MS))
+            bucket = rng.choice(self._buckets)
+            is_agreed = self._is_agreed(bucket.encode())
+            self._keys.append(plan_key(cluster, rng, bucket, number, at_ms, until_ms + AFTER_MS, is_agreed))
         if self._streams:
             self._streams.plan(until_ms)
         if self._messages:
@@ -196,7 +201,7 @@ class MixedSimulation(Simulation):
         nemesis = Nemesis(cluster, rng, self.scenario.power, self.scenario.faults)
         nemesis.plan(from_ms, until_ms - AFTER_MS, faults_min=2, faults_max=4)
         for at_ms in (from_ms - LEAD_MS, rng.uniform(from_ms, until_ms - STRUCK_MS), until_ms + AFTER_MS - STRUCK_MS):
-            scheduler.at(at_ms, self._races.strike, nemesis, STRIKES, "strong")
+            scheduler.at(at_ms, self._races.strike, nemesis, STRIKES, rng.choice(RACE_LEVELS))
         changes = MemberChanges(cluster, rng, nemesis.losing)
         for _ in range(rng.randint(1, 2) * self.scenario.spares):
             scheduler.at(rng.uniform(from_ms, from_ms + FAULTS_MS / 2), nemesis.begin, changes.draw())
@@ -240,6 +245,7 @@ class MixedSimulation(Simulation):
         violations: dict[bytes, Violation] = {}
         # S7: dropped hints make owners evict whole slots, and so does a start without the log.
         may_evict = self._evicts or self.scenario.hints_max < KEYS or not self._is_logged
+        faults_ms = [time_ms for time_ms, _ in self.history.steps] if self.scenario.datacenters == 1 else []
         members = self._rng.sample(cluster.members, len(cluster.members))
         for machine in {machine.datacenter: machine for machine in members}.values():
             readings: dict[bytes, Operation] = {}
@@ -247,15 +253,22 @@ class MixedSimulation(Simulation):
                 readings |= _read(cluster, machine, [key for key in by_key if key.startswith(f"{bucket}:".encode())])
             for key, reading in readings.items():
                 is_evictable = may_evict and key.startswith(b"memory")
-                for violation in check_last_write(by_key[key], reading, self._skew_ms, is_evictable):
+                is_agreed = self._is_agreed(key)
+                for violation in check_last_write(
+                    by_key[key], reading, self._skew_ms, is_evictable, is_agreed, faults_ms
+                ):
                     violations.setdefault(key, violation)
         return list(violations.values())
+
+    def _is_agreed(self, key: bytes) -> bool:
+        """Returns whether the bucket of a key has not chosen availability (R23)."""
+        return key.decode().partition(":")[0] not in (MEMORY, *self._ordered)
 
     def _check_texts(self) -> None:
         for key in self._texts:
             operations = [each for each in self.history.operations if each.key == key]
             last = _read(self.cluster, self._rng.choice(self.cluster.members), [key])[key]
-            self.violations += check_text(operations, last)
+            self.violations += check_text(operations, last, self._is_agreed(key))
 
     def _check_restore(self, backups: Backups) -> None:
         if backups.backup is None:
@@ -359,17 +372,19 @@ class RaceSimulation(MixedSimulation):
         cluster = self.cluster
         scheduler = self._scheduler
         rng = self._rng
-        nemesis = Nemesis(cluster, rng, self.scenario.power)
+        nemesis = Nemesis(cluster, rng, self.scenario.power, RACE_FAULTS)
         changes = MemberChanges(cluster, rng, nemesis.losing)
         for _ in range(2 * self.scenario.spares):
             scheduler.after(rng.uniform(0, FAULTS_MS), nemesis.begin, changes.draw())
         # While only one node is late, each has a majority. Then `quorum` promises as much as `strong`.
         is_one_late = not self.scenario.spares and rng.random() < 0.25
+        if not is_one_late:
+            nemesis.plan(scheduler.now_ms, scheduler.now_ms + FAULTS_MS, faults_min=1, faults_max=1)
         for _ in range(RACE_STRIKES // (1 + is_one_late)):
             if is_one_late:
                 self._races.strike(nemesis, ["pause"], "quorum")
             else:
-                self._races.strike(nemesis, STRIKES, "strong", victims=rng.choice((1, 1, 2)))
+                self._races.strike(nemesis, STRIKES, rng.choice(RACE_LEVELS), victims=rng.choice((1, 1, 2)))
             scheduler.run(scheduler.now_ms + STRUCK_MS * (1.5 if is_one_late else rng.random()))
         scheduler.run(scheduler.now_ms + STRUCK_MS)
         nemesis.mend()

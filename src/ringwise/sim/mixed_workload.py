@@ -38,6 +38,15 @@ COMMANDS = {
     "stream": {"XADD * {new} 1": 8, "XADD MAXLEN 100 * {new} 1": 6},
     "counter": {"INCRBY {bit}": 12, "SET {bit} NX": 2, "SET {bit}": 2},
 }
+# Further commands on strings, where availability was not chosen (R23). No check reads their second key.
+AGREED_COMMANDS = {
+    "MSET @ {new} @+ {new}": 2,
+    "MULTI; SET @ {new}; SET @+ {new}; EXEC": 1,
+    "MULTI; SET @ {new}; SET {{@}}+ {new}; EXEC": 1,
+    "MULTI; DEL @; SET @+ {new}; EXEC": 1,
+    "SET {new} GET": 3,
+}
+STRONG_SHARE = 0.25  # of these commands
 SCRIPTS = {  # in a command, the name stands for the text. checks/serial_order.py has those of races in Python
     b"getset": b"local old = redis.call('GET', KEYS[1]) redis.call('SET', KEYS[1], ARGV[1]) return old",
     b"release": b"return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0",
@@ -70,7 +79,8 @@ class Pipeline:
 
         Each command is a tuple of a key, the other words, and a level or "default". All keys must be in one bucket. An @ in
         the words stands for the key, which otherwise follows the first word. Commands joined by ";" form one operation, whose
-        reply is the list of their replies, unless the last reply is an error.
+        reply is the list of their replies, unless the last reply is an error. At the default level, a client that begins
+        with WATCH waits before its MULTI, and stops if the WATCH has failed.
         """
         self._scheduler = cluster.scheduler
         self._then = then
@@ -93,8 +103,12 @@ class Pipeline:
             history.append(operation)
         self.operations = history[self.number :]
         lines = [[SCRIPTS.get(word, word) for word in request.encode().split()] for request in requests]
+        _, words, level = commands[0]
+        sent = lines.index([b"MULTI"]) if words.startswith("WATCH") and level == "default" else len(lines)
+        self._held = b"".join(encode_command(*line) for line in lines[sent:])
+        self._replies_before_held = sent - 2  # without those to SELECT and RW.CONSISTENCY
         self._connection = machine.connect(self)
-        self._connection.send(b"".join(encode_command(*line) for line in lines))
+        self._connection.send(b"".join(encode_command(*line) for line in lines[:sent]))
 
     def give_up(self) -> Callable[[], None]:
         """Stops waiting for replies, and records the open operations as unknown. Returns the function that closes the
@@ -113,7 +127,14 @@ class Pipeline:
             self._received.append(reply)
             (operation,) = self.open[0]
             (_level, *replies) = self._received
-            if len(replies) > operation.command.count(";"):
+            if self._held and len(replies) == self._replies_before_held:
+                if error := _error_in(replies[0]):
+                    operation.end(self._scheduler.now_ms, error)
+                    self.open.popleft()
+                else:
+                    connection.send(self._held)
+                self._held = b""
+            elif len(replies) > operation.command.count(";"):
                 reply = (_error_in(reply) or replies) if len(replies) > 1 else reply
                 # A new node may not know the bucket yet. Then the command went to another one.
                 operation.end(self._scheduler.now_ms, reply if self._selected == b"OK" else self._selected)
@@ -136,23 +157,30 @@ def send_anywhere(cluster: Cluster, rng: random.Random, key: bytes, words: str, 
         Pipeline(cluster, rng.choice(running), [(key, words, level)])
 
 
-def plan_key(cluster: Cluster, rng: random.Random, bucket: str, number: int, at_ms: float, until_ms: float) -> bytes:
+def plan_key(
+    cluster: Cluster, rng: random.Random, bucket: str, number: int, at_ms: float, until_ms: float, is_agreed: bool
+) -> bytes:
     """Schedules two to five random commands on a new key of a random type, and returns the key.
 
-    The first command is sent at `at_ms`. Commands that would come after `until_ms` are left out.
+    The first command is sent at `at_ms`. Commands that would come after `until_ms` are left out. With `is_agreed`, a
+    string also gets `AGREED_COMMANDS`.
     """
     kind = _draw(rng, list(TYPES.items()))
     key = f"{bucket}:{kind}:{number}".encode()
     commands = list((COMMANDS[kind] | _ANY_TYPE | {READS[kind]: 2}).items())
+    commands += AGREED_COMMANDS.items() if is_agreed and kind == "string" else ()
     for step in range(rng.randint(2, 5)):
-        words = _draw(rng, commands if step else commands[:2]).format(
+        form = _draw(rng, commands if step else commands[:2])
+        words = form.format(
             new=f"v{step}", old=f"v{rng.randrange(step or 1)}", bit=1 << 2 * step, ms=rng.randint(50, EXPIRY_MS_MAX)
         )
-        agreed = kind in ("hash", "set", "list", "stream") and rng.random() < LINEARIZABLE_SHARE
+        level = "default"
+        if kind in ("hash", "set", "list", "stream") and rng.random() < LINEARIZABLE_SHARE:
+            level = "linearizable"
+        elif form in AGREED_COMMANDS and rng.random() < STRONG_SHARE:
+            level = "strong"
         if at_ms < until_ms:
-            cluster.scheduler.at(
-                at_ms, send_anywhere, cluster, rng, key, words, "linearizable" if agreed else "default"
-            )
+            cluster.scheduler.at(at_ms, send_anywhere, cluster, rng, key, words, level)
         at_ms += rng.expovariate(1 / rng.choice(GAPS_MS))
     return key
 

@@ -2,9 +2,13 @@
 
 A race is short, so that all its orders can be tried. But several races share a group, and several groups share a slot.
 In a step, @ is the name of the race, {x} and {y} are two of its keys, and {n} is a number that no other step has.
+
+A step that decides or changes several keys keeps its promise at the default level, in any data centre and under any fault (R23).
+A plain read or a write that merges does not, so a race at the level `SAFE` sends those at `strong`.
 """
 
 import random
+import re
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count, islice
@@ -20,10 +24,18 @@ from ringwise.sim.nemesis import Nemesis
 from ringwise.sim.network import REMOTE_MS
 
 GROUPED = "grouped"  # the name of that bucket
+SAFE = "safe"  # in place of a level
 RACE_MS = 1_000.0
+ACROSS_MS = 15.0  # About so long after its start, a transaction across groups commits.
 SETS = 3  # of a sequence
 STRUCK_RACES, EARLY_STEPS = 4, 3  # the races that one fault hits, and the steps of each around the fault
 LEAD_MS, STRUCK_MS = 150.0, 3_000.0  # from the start of those races to the fault, and to their last step
+_PLAIN_SET = re.compile(r"SET( \S+){1,2}")
+# These steps stay available in a partition. So does a script in a run that writes nothing, because that is a plain read.
+_AVAILABLE = re.compile(
+    rf"{_PLAIN_SET.pattern}|(M?GET|SMEMBERS|[LX]RANGE|EXISTS|SUNION|DEL|INCR|INCRBY|SADD|[LR]PUSH|XGROUP)( .*)?"
+    r"|EVAL (transfer|release) .*"
+)
 
 
 class Game(NamedTuple):
@@ -32,10 +44,15 @@ class Game(NamedTuple):
     read: str  # the command that shows the state of all its keys
     steps: tuple[str, ...]
     first: str = ""  # a step that prepares the keys
-    level: str = ""  # If set, the race needs this level, counted over all data centres.
+    needs_majority: bool = False  # Its steps are whole only at `SAFE`, `strong` or the default level.
+    while_calm: tuple[str, ...] = ()  # further steps, which need one data centre without faults
 
     def with_steps(self, *more: str) -> Game:
         return self._replace(steps=self.steps + more)
+
+    def without_plain_sets(self) -> Game:
+        """Returns the game for the level `SAFE`. There, a step may hide the SET of a silent or distant owner (R11)."""
+        return self._replace(steps=tuple(each for each in self.steps if not _PLAIN_SET.fullmatch(each)))
 
 
 _SWAPS = "GETSET {n}00", "MULTI; GET @; SET @ {n}00; EXEC", "WATCH @; GET @; MULTI; SET @ {n}00; EXEC"
@@ -54,6 +71,7 @@ UNDER_FAULTS = (
     Game("GET", ("INCR", "INCR", "GET")),
     Game("LRANGE 0 -1", ("RPOP", "LPOP", "BLPOP 0.5"), "RPUSH a b c d e f g h i"),
     Game("GET", ("EVAL extend 2 @ @ {n},", "EVAL getset 1 @ {n}00", _SWAPS[2], "GETDEL", "GET"), "SET first,"),
+    STREAM,
 )
 ACCOUNTS = Game(
     "MGET @a @b @c",
@@ -109,7 +127,7 @@ LOCK = Game(
     "GET @a", ("SET @a {n} NX PX 864000000",) * 2 + ("EVAL release 1 @a first", "DEL @a", "GET @a"), "SET @a first"
 )
 
-# Each key is a group of its own (R17). There, an MGET is no step, and neither is a MULTI at a local level.
+# Each key is a group of its own (R17).
 _WATCHED = "WATCH {x} {y}; MGET {x} {y}; MULTI; EVAL transfer 2 {x} {y} {n}; EXEC"
 _MULTIS = (
     "MULTI; INCRBY @a {n}; INCRBY @b {n}0; INCRBY @c {n}00; EXEC",
@@ -120,8 +138,28 @@ ACROSS = (
     Game("MGET @a @b @c", ("EVAL transfer 2 {x} {y} 1{n}",) * 2 + (_WATCHED,), "MSETNX @a 20 @b 30"),
     Game("MGET @a @b @c", ("EVAL transfer 2 {x} {y} 1{n}", "EVAL transfer 2 {y} {x} {n}", "INCRBY {x} {n}0")),
     Game("MGET @a @b @c", ("EVAL extend 2 {x} {y} {n},", "MSETNX {x} {n}, {y} {n},", "GETDEL {x}", "SETNX {x} {n},")),
-    Game("MGET @a @b @c", (*_MULTIS, "EVAL transfer 2 {x} {y} 1{n}", "GET {x}", "GET {y}", "GET @a"), level="strong"),
-    Game("MGET @a @b @c", (*_MULTIS, "SET {x} {n}05", "GET {x}", "GET {y}"), level="strong"),
+    Game(
+        "MGET @a @b @c", (*_MULTIS, "EVAL transfer 2 {x} {y} 1{n}", "GET {x}", "GET {y}", "GET @a"), needs_majority=True
+    ),
+    Game("MGET @a @b @c", (*_MULTIS, "SET {x} {n}05", "GET {x}", "GET {y}"), needs_majority=True),
+)
+# These are transactions only in a bucket that has not chosen availability (R23).
+WHOLE = (
+    Game(
+        "MGET @a @b @c",
+        ("MSET {x} {n}00 {y} {n}01", "MSET @a {n}00 @b {n}01 @c {n}02", "RENAME {x} {y}", "GETDEL {x}", "GET {x}"),
+        "MSET @a 20 @b 30",
+        needs_majority=True,
+        while_calm=(*["MGET @a @b @c"] * 3, "EXISTS @a @b @c", "DEL {x} {y}", "SET {x} {n}05"),
+    ),
+    Game(
+        "MULTI; SMEMBERS @a; SMEMBERS @b; SMEMBERS @c; EXEC",
+        ("SMOVE {x} {y} m", "SMOVE @a {y} k", "SMOVE @a @b m", "SUNIONSTORE @c @a @b"),
+        "SADD @a m k",
+        needs_majority=True,
+        while_calm=(*["SUNION @a @b @c"] * 2, "EXISTS @a @b @c"),
+    ),
+    QUEUE._replace(steps=QUEUE.steps[:-1], needs_majority=True),
 )
 
 
@@ -150,18 +188,27 @@ class Races:
     def plan_calm(self, on_keys: int, on_groups: int) -> None:
         """Schedules `on_keys` races on single keys and `on_groups` races on groups of keys, within about the next RACE_MS.
 
-        They use the default level, and each race goes through the nodes of one data centre.
+        Half of the latter use keys of different groups. A race uses the default level through the nodes of one data centre,
+        or else `SAFE` through those of all.
         """
         rng = self._rng
-        races = [self._group() for _ in range(on_groups - 1)] + [(self._group()[0], LARGE)]
+        has_datacenters = len(self._cluster.datacenters) > 1
+        races = [self._group() for _ in range(on_groups // 2 - 1)] + [(self._group()[0], LARGE)]
+        for game in rng.choices(WHOLE, (3, 2, 1), k=on_groups // 2):
+            key = self._key(rng.choice([each for each in self._buckets if each not in self._ordered]))
+            races.append((key, game if has_datacenters else game.with_steps(*game.while_calm)))
         for bucket in rng.choices(self._buckets, k=on_keys):
             game = rng.choice((STRING, PLAIN, PLAIN, SET, LIST, STREAM))
             is_conditional = game in (STRING, PLAIN) and bucket in self._ordered
             races.append((self._key(bucket), game.with_steps(*["SETNX {n}07"] * 3 * is_conditional)))
         for key, game in races:
             at_ms = rng.uniform(RACE_MS / 2, RACE_MS)
-            times_ms = [at_ms + rng.expovariate(0.5) for _ in range(rng.randint(4, 8))]
-            self._plan(key, game, "default", rng.choice(self._cluster.members).datacenter, times_ms)
+            mean_ms = rng.choice((2.0, ACROSS_MS)) if game.needs_majority else 2.0
+            times_ms = [at_ms + rng.expovariate(1 / mean_ms) for _ in range(rng.randint(4, 8))]
+            if has_datacenters and not self._is_ordered(key) and (game.needs_majority or rng.random() < 0.3):
+                self._plan(key, game, SAFE, "", times_ms)
+            else:
+                self._plan(key, game, "default", rng.choice(self._cluster.members).datacenter, times_ms)
 
     def strike(self, nemesis: Nemesis, faults: Sequence[str], level: str, victims: int = 1) -> None:
         """Starts several races, and arranges for one of `faults` to hit each of up to `victims` nodes while the races run.
@@ -175,11 +222,15 @@ class Races:
         races.append((self._key(rng.choice(self._buckets)), rng.choice(UNDER_FAULTS)))
         owners = [each for each in machines if _owns(each, races[0][0])] or machines
         victim, *others = rng.sample(owners, min(victims, len(owners)))
-        datacenter = victim.datacenter if rng.random() < 0.5 else ""
+        datacenter = victim.datacenter if rng.random() < 0.5 and level != SAFE else ""
         for key, game in races:
             times_ms = [LEAD_MS + rng.expovariate(1.0) for _ in range(EARLY_STEPS)]
             times_ms += [LEAD_MS + rng.triangular(0, STRUCK_MS - LEAD_MS) for _ in range(5)]
-            self._plan(key, game, f"local_{level}" if datacenter else level, datacenter, times_ms, victim)
+            needs_strong = self._is_ordered(key) if level == SAFE else game.needs_majority
+            if needs_strong:
+                self._plan(key, game, "strong", "", times_ms, victim)
+            else:
+                self._plan(key, game, f"local_{level}" if datacenter else level, datacenter, times_ms, victim)
         for each in (victim, *others):
             self._scheduler.after(LEAD_MS, nemesis.strike, each, faults)
 
@@ -232,10 +283,14 @@ class Races:
     def _key(self, bucket: str, form: str = "%d") -> bytes:
         return f"{bucket}:race:{form % next(self._numbers)}".encode()
 
+    def _is_ordered(self, key: bytes) -> bool:
+        return key.decode().partition(":")[0] in self._ordered
+
     def _group(self) -> tuple[bytes, Game]:
         rng = self._rng
         if self.crosses:
-            return self._key(rng.choice(self._buckets)), rng.choice(ACROSS)
+            key = self._key(rng.choice(self._buckets))
+            return key, rng.choice(ACROSS if self._is_ordered(key) else ACROSS + WHOLE)
         if self._has_grouped and rng.random() < 0.75:
             return self._key(GROUPED), rng.choice((*self._games, LOCK))
         tags = islice((tag for tag in count() if ring.slot_of(b"t%d" % tag) == ring.slot_of(b"t0")), 2)
@@ -246,7 +301,7 @@ class Races:
         self, key: bytes, game: Game, level: str, datacenter: str, times_ms: list[float], victim: Machine | None = None
     ) -> None:
         rng = self._rng
-        level, datacenter = (game.level, "") if game.level else (level, datacenter)
+        game = game.without_plain_sets() if level == SAFE else game
         self._unchecked[key] = game, level, datacenter
         if game.first:
             self._send(key, game.first, level, datacenter)
@@ -262,7 +317,8 @@ class Races:
         if not (machines := self._staying(datacenter)):
             return None
         machine = through if through and through in machines else self._rng.choice(machines)
-        line = [(key, words, level)]
+        safe_level = "strong" if _AVAILABLE.fullmatch(words) else "default"
+        line = [(key, words, safe_level if level == SAFE else level)]
         # A second read follows, since only a later read can miss the rest of a transaction that this read shows.
         if self.crosses and words in ("GET @a", "GET @b"):
             again = partial(self._scheduler.after, 0.1, self._send, key, "GET @c", level, datacenter)

@@ -12,6 +12,11 @@ from ringwise.sim.mixed_workload import Pipeline
 from ringwise.sim.simulator import READ_ATTEMPTS, READ_PAUSE_MS
 
 COMMANDS = 24  # on each stream
+LEVELS = (
+    "default",
+    "default",
+    "local_quorum",
+)  # Each stream draws one. A client that names `local_quorum` chooses availability.
 _CREATE = "XGROUP CREATE @ g 0 MKSTREAM"
 _AT_THE_END = _CREATE, "XREADGROUP GROUP g last STREAMS @ >", "XPENDING g - + 1000", "XRANGE - +"
 
@@ -19,13 +24,16 @@ _AT_THE_END = _CREATE, "XREADGROUP GROUP g last STREAMS @ >", "XPENDING g - + 10
 class Streams:
     """Runs producers and a consumer group on two streams during the faults of a mixed history.
 
-    One stream takes its ids from the clock. In the other stream, both sides of a partition generate equal ids.
+    One stream takes its ids from the clock. In the other stream, both sides of a partition generate equal ids, if
+    availability was chosen.
     """
 
-    def __init__(self, cluster: Cluster, rng: random.Random, bucket: str) -> None:
+    def __init__(self, cluster: Cluster, rng: random.Random, bucket: str, is_ordered: bool) -> None:
         self._cluster = cluster
         self._rng = rng
         self._ids = {f"{bucket}:log:clock".encode(): "*", f"{bucket}:log:twins".encode(): "1-*"}
+        self._levels = {key: rng.choice(LEVELS) for key in self._ids}
+        self._is_ordered = is_ordered
 
     def plan(self, until_ms: float) -> None:
         scheduler = self._cluster.scheduler
@@ -41,7 +49,9 @@ class Streams:
         if running := [machine for machine in self._cluster.machines if machine.up]:
             sent: list[Operation] = []
             then = partial(self._acknowledge, sent)
-            sent += Pipeline(self._cluster, self._rng.choice(running), [(key, words, "default")], then).operations
+            sent += Pipeline(
+                self._cluster, self._rng.choice(running), [(key, words, self._levels[key])], then
+            ).operations
 
     def _acknowledge(self, sent: Sequence[Operation]) -> None:
         """Schedules an XACK for the first entry that the operation has read, if it was an XREADGROUP with a result."""
@@ -58,7 +68,8 @@ class Streams:
             machine = self._rng.choice(self._cluster.members)  # one data centre, so each command sees the one before
             for words in _AT_THE_END:
                 self._insist(machine, key, words)
-            violations += check_stream([each for each in self._cluster.history.operations if each.key == key])
+            operations = [each for each in self._cluster.history.operations if each.key == key]
+            violations += check_stream(operations, self._levels[key] == "default" and not self._is_ordered)
         return violations
 
     def _insist(self, machine: Machine, key: bytes, words: str) -> None:

@@ -27,6 +27,7 @@ Mixed histories:
 
     last, partial         a key shows its last acknowledged write (`last_write`)
     entry, delivered, pending     a stream loses no entry, and its group misses none (`streams`)
+    id, given             its ids grow, and no entry or element goes to two clients (`streams`, `last_write`)
     restored              the same in a cluster that was restored from a backup
     serial                racing steps on a key or a group fit one order (`serial_order`)
 

@@ -1,6 +1,7 @@
 """The check that knows nothing of the protocol. It sees commands, replies and their times, and what a key shows in the end.
 
     last       each part of a key shows its last acknowledged write, or one that was concurrent with it or unknown
+    given      no element goes to two pops, unless the bucket has chosen availability (R23)
     partial    a key of a cache may be absent, or have begun anew. But if it shows a write, it lacks no later one
 
 The *parts* of a key are the value of a string, the fields of a hash, the members of a set, the elements of a list, the
@@ -10,6 +11,8 @@ What this check, and that of races (serial_order.py), let pass:
 
 * Either of two writes may win if they overlap, or are closer than the skew of the clocks (0 or 300 ms). Reason: only clocks
   can order writes that have not seen each other.
+* In one data centre, a `SET … GET` within two seconds after a fault may lose to a write of the second before it. Reason: its
+  stamp lags until its leaseholder has noticed the fault (R11). A `SET` or `DEL` in a transaction has no such excuse.
 * `SET NX`, `SET XX`, `EXPIRE`, `HDEL` and `SREM` that reply nil or 0 are no writes. `DEL` always is one. Reason: the reply
   says that nothing was done.
 * If a field was written twice, it may survive an `HDEL`, also with the earlier value if two nodes wrote them. If a key was
@@ -26,8 +29,14 @@ What this check, and that of races (serial_order.py), let pass:
 * A write that ends after a backup has begun may be in it or not. Reason: the snapshots are made one after another (S8).
 * Under faults, the updates that race on a key outside a group all replace its value, or all count, or all pop. Reason: the
   write of a late update merges (R11), and a value would replace increments that it has not seen.
-* Races avoid `memory` buckets, and use one data centre at the default level. `EXEC` after `WATCH` may always reply nil.
-  Reason: updates are ordered only among the owners that their level counts, and while these keep the key (R11).
+* Races avoid `memory` buckets. Under faults or through several data centres, their plain reads and merging writes run at
+  `strong`. So do scripts that may write nothing, and all steps in a bucket with ordered conditions. Reason: these stay
+  available on both sides (R23).
+* There, no plain `SET` races with a step at the default level. Reason: the step may hide the `SET` of a silent or distant
+  owner (R11).
+* A read or `DEL` of keys in different groups races only in one data centre without faults. Reason: otherwise it may go key by
+  key (R23).
+* `EXEC` after `WATCH` may always reply nil. Reason: it has then changed nothing.
 * A list may lack one element for each pop with an unknown outcome, but none behind a remaining element of the same push.
   Reason: the pop may have taken it, and its reply is lost.
 * Outside races, reads before the end are not checked. Reason: with fallback nodes or several data centres, they may be old
@@ -35,7 +44,7 @@ What this check, and that of races (serial_order.py), let pass:
 """
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import permutations
 from math import inf
 from typing import Any
@@ -45,6 +54,8 @@ from ringwise.sim.history import Operation, Violation
 VALUE = b"the value"
 PRESENT = b"present"
 POPS = b"LPOP", b"RPOP"
+LAG_MS = 1_000.0  # Without a write barrier, the stamp of an update is up to so old (R11).
+NOTICE_MS = 2_000.0  # A node notices a fault within this time.
 
 Parts = dict[bytes, bytes]
 
@@ -61,12 +72,18 @@ class Effect:
 
 
 def check_last_write(
-    operations: Sequence[Operation], reading: Operation, skew_ms: float = 0.0, cache: bool = False
+    operations: Sequence[Operation],
+    reading: Operation,
+    skew_ms: float = 0.0,
+    cache: bool = False,
+    is_agreed: bool = True,
+    faults_ms: Sequence[float] = (),
 ) -> Iterator[Violation]:
     """Yields a violation if the final read of a key does not show the last acknowledged write of each of its parts.
 
     `operations` are all operations on the key. `reading` came after all of them, and after all short expiries. Writes that
-    are closer than `skew_ms` count as concurrent. With `cache`, the key may have been evicted.
+    are closer than `skew_ms` count as concurrent. With `cache`, the key may have been evicted. Without `is_agreed`, its bucket
+    has chosen availability. `faults_ms` are the times of the faults that a leaseholder has to notice first.
     """
 
     def is_before(first: Effect, second: Effect) -> bool:
@@ -75,7 +92,7 @@ def check_last_write(
     if reading.outcome != "ok":
         yield Violation("last", reading.key, "it cannot be read, although all faults are over", (reading,))
         return
-    writes = [each for each in operations if may_have_written(each)]
+    writes = [_as_plain(each, faults_ms) for each in operations if may_have_written(each)]
     shown = _shown(reading.kind, reading.reply)
     if reading.kind in ("list", "stream") and len(shown) < len(reading.reply):
         yield Violation("last", reading.key, "it has an element twice", (reading,))
@@ -84,6 +101,11 @@ def check_last_write(
     for pop in writes:
         if pop.call[0] in POPS and pop.reply and pop.reply not in pushed:
             yield Violation("last", reading.key, f"{pop} has got an element that nobody has pushed", (pop,))
+            return
+    takers: dict[bytes, Operation] = {}
+    for pop in writes if is_agreed else ():
+        if pop.call[0] in POPS and pop.reply and (first := takers.setdefault(pop.reply, pop)) is not pop:
+            yield Violation("given", reading.key, f"{first} and {pop} have both got {pop.reply!r}", (first, pop))
             return
     unknown_pops = [each for each in writes if each.call[0] in POPS and each.outcome != "ok" and not each.reply]
     popped: list[bytes] = []
@@ -124,14 +146,26 @@ def check_last_write(
 def may_have_written(operation: Operation) -> bool:
     """Returns whether an operation may have changed its key.
 
-    A refused operation has not, and neither has one whose reply of nil or 0 says that its condition did not hold. DEL, HSET
-    and SADD count as writes whatever they reply.
+    A refused operation has not, and neither has one whose reply of nil or 0 says that its condition did not hold. DEL, HSET,
+    SADD and SET … GET count as writes whatever they reply.
     """
     if operation.outcome != "ok":
         return operation.outcome != "refused"
     if operation.call[0] == b"LINSERT":
         return bool(operation.reply > 0)
-    return bool(operation.reply) or operation.call[0] in (b"DEL", b"HSET", b"SADD")
+    return bool(operation.reply) or operation.call[0] in (b"DEL", b"HSET", b"SADD") or operation.call[2:] == (b"GET",)
+
+
+def _as_plain(write: Operation, faults_ms: Sequence[float]) -> Operation:
+    """Returns a transaction or a SET … GET as the plain SET or DEL that it must be equal to, and any other write unchanged."""
+    match b" ".join(write.call).replace(b";", b"").split():
+        case [b"MSET", b"@", value, *_] | [b"MULTI", b"SET", b"@", value, *_]:
+            return replace(write, call=(b"SET", value))
+        case [b"MULTI", b"DEL", b"@", *_]:
+            return replace(write, call=(b"DEL",))
+        case [b"SET", _, b"GET"] if any(0 <= write.began_ms - each < NOTICE_MS for each in faults_ms):
+            return replace(write, began_ms=write.began_ms - LAG_MS)
+    return write
 
 
 def _can_reach(pop: Operation, element: bytes, writes: Sequence[Operation], shown: Parts) -> bool:

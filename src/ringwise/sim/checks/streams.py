@@ -3,10 +3,17 @@
 entry       each acknowledged XADD has its entry, once and with its id; a refused one has none; the ids do not fall
 delivered   the group has delivered each entry. If a reply was lost, the entry is pending, or its twin was acknowledged
 pending     an entry that was delivered is pending until an XACK
+
+Unless availability was chosen (R23), there are two more checks:
+
+id          no two entries have the same id, and an XADD gets a greater id than those that ended before it began. So a client that
+            follows the stream with XREAD misses no entry
+given       the group delivers no entry twice
 """
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from itertools import permutations
 
 from ringwise.sim.history import Operation, Violation
 
@@ -19,8 +26,25 @@ def entries_in(operation: Operation) -> list[Entry]:
     return [(id_, fields[1]) for id_, fields in operation.reply[0][1]] if is_read else []
 
 
-def check_stream(operations: Sequence[Operation]) -> list[Violation]:
-    return [Violation(check, operations[0].key, text) for check, text in _problems(operations)]
+def check_stream(operations: Sequence[Operation], is_agreed: bool) -> list[Violation]:
+    """Returns the violations in all operations on one stream. Without `is_agreed`, availability was chosen."""
+    problems = [*_problems(operations), *(_disagreements(operations) if is_agreed else ())]
+    return [Violation(check, operations[0].key, text) for check, text in problems]
+
+
+def _numbers_in(id_: bytes) -> tuple[int, ...]:
+    return tuple(map(int, id_.split(b"-")))
+
+
+def _disagreements(operations: Sequence[Operation]) -> Iterator[tuple[str, str]]:
+    ids = Counter(id_ for id_, _ in operations[-1].reply or ())
+    yield from (("id", f"{count} entries have the id {id_.decode()}") for id_, count in ids.items() if count > 1)
+    adds = [each for each in operations if each.call[0] == b"XADD" and each.outcome == "ok"]
+    for first, second in permutations(adds, 2):
+        if first.before(second) and _numbers_in(first.reply) > _numbers_in(second.reply):
+            yield "id", f"{second} has a smaller id than {first}, which had ended"
+    given = Counter(entry for each in operations for entry in entries_in(each))
+    yield from (("given", f"{count} consumers have got {entry}") for entry, count in given.items() if count > 1)
 
 
 def _problems(operations: Sequence[Operation]) -> Iterator[tuple[str, str]]:
@@ -33,7 +57,7 @@ def _problems(operations: Sequence[Operation]) -> Iterator[tuple[str, str]]:
         return
     entries = [(id_, fields[1]) for id_, fields in ends[2].reply]
     counts = Counter(value for _, value in entries)
-    ids = [tuple(map(int, id_.split(b"-"))) for id_, _ in entries]
+    ids = [_numbers_in(id_) for id_, _ in entries]
     if ids != sorted(ids):
         yield "entry", f"the ids of {ends[2]} are out of order"
     for add in named(b"XADD"):
