@@ -79,8 +79,7 @@ class Pipeline:
 
         Each command is a tuple of a key, the other words, and a level or "default". All keys must be in one bucket. An @ in
         the words stands for the key, which otherwise follows the first word. Commands joined by ";" form one operation, whose
-        reply is the list of their replies, unless the last reply is an error. At the default level, a client that begins
-        with WATCH waits before its MULTI, and stops if the WATCH has failed.
+        reply is the list of their replies, unless the last reply is an error.
         """
         self._scheduler = cluster.scheduler
         self._then = then
@@ -103,12 +102,8 @@ class Pipeline:
             history.append(operation)
         self.operations = history[self.number :]
         lines = [[SCRIPTS.get(word, word) for word in request.encode().split()] for request in requests]
-        _, words, level = commands[0]
-        sent = lines.index([b"MULTI"]) if words.startswith("WATCH") and level == "default" else len(lines)
-        self._held = b"".join(encode_command(*line) for line in lines[sent:])
-        self._replies_before_held = sent - 2  # without those to SELECT and RW.CONSISTENCY
         self._connection = machine.connect(self)
-        self._connection.send(b"".join(encode_command(*line) for line in lines[:sent]))
+        self._connection.send(b"".join(encode_command(*line) for line in lines))
 
     def give_up(self) -> Callable[[], None]:
         """Stops waiting for replies, and records the open operations as unknown. Returns the function that closes the
@@ -127,14 +122,7 @@ class Pipeline:
             self._received.append(reply)
             (operation,) = self.open[0]
             (_level, *replies) = self._received
-            if self._held and len(replies) == self._replies_before_held:
-                if error := _error_in(replies[0]):
-                    operation.end(self._scheduler.now_ms, error)
-                    self.open.popleft()
-                else:
-                    connection.send(self._held)
-                self._held = b""
-            elif len(replies) > operation.command.count(";"):
+            if len(replies) > operation.command.count(";"):
                 reply = (_error_in(reply) or replies) if len(replies) > 1 else reply
                 # A new node may not know the bucket yet. Then the command went to another one.
                 operation.end(self._scheduler.now_ms, reply if self._selected == b"OK" else self._selected)

@@ -5,7 +5,7 @@ from itertools import count
 import pytest
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
-from tests.server.racing import Racing, says
+from tests.server.racing import Client, Racing, says
 
 from ringwise.server.execute import used_groups
 from ringwise.server.transactions import one_step
@@ -144,6 +144,23 @@ def test_two_healthy_data_centres_take_a_value_once_with_a_multi():
     cluster.ask(cluster.eu, "SET k job")
     cluster.do("tick 100")
     assert sorted(cluster.ask_both("MULTI; GET k; DEL k; EXEC"), key=str) == [["job", 1], [None, 0]]
+
+
+def test_msetnx_on_one_group_succeeds_in_one_data_centre_only():
+    assert sorted(TwoSites().ask_both("MSETNX {k}a 1 {k}b 1")) == [0, 1]
+
+
+def test_an_exec_does_not_run_behind_a_watch_that_was_refused():
+    cluster = Cluster()
+    cluster.do("cut d", "tick 3000")
+    client = Client(cluster, cluster.node("d"))
+    assert is_refused(client("WATCH k"))
+    cluster.mend()
+    assert client("MULTI; SET k mine; EXEC") is None
+    cluster.do("cut d", "tick 3000")
+    assert is_refused(client("WATCH k"))
+    cluster.mend()
+    assert client("WATCH k; MULTI; SET k mine; EXEC") == ["OK"]
 
 
 def test_two_healthy_data_centres_take_a_job_once():

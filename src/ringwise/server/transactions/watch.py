@@ -22,6 +22,7 @@ from ringwise.server.transactions.multi import SWITCHED_OFF
 from ringwise.wire.replies import OK, Value
 
 NO_WATCH = "watched keys need the same bucket and the same {hashtag}"
+UNREAD = b"?"  # stands for the fingerprint of a key that WATCH could not read, and equals no other
 GROUPS_AT_ONCE = 32  # To begin their steps takes about a millisecond.
 
 Then: TypeAlias = Callable[[dict[bytes, bytes] | Failure], None]  # It gets the fingerprints of a group.
@@ -52,16 +53,21 @@ def _note(view: PlanView, keys: list[bytes], before: Watch) -> Value:
     if len(groups) > GROUPS_MAX:
         raise OverLimit(f"a transaction may watch {GROUPS_MAX} groups of keys")
     fingerprints: dict[bytes, bytes] = {}
+    multi = view.call.client.multi
 
     def begin(group: bytes, then: Then) -> None:
         PlanView.of(view.call).start(_read_group, groups[group], then)
 
     outcomes = wait_for_each(begin, groups, GROUPS_AT_ONCE, until_failure=True)
     for outcome in filter(None, map(outcomes.get, groups)):
-        if isinstance(outcome, Failure):
+        if isinstance(
+            outcome, Failure
+        ):  # A pipeline may have sent its EXEC already, which must not run unconditionally.
+            multi.set_watch(before._replace(fingerprints=dict.fromkeys(keys, UNREAD) | before.fingerprints))
             raise outcome
         fingerprints |= outcome
-    view.call.client.multi.set_watch(before._replace(fingerprints=fingerprints | before.fingerprints))
+    earlier = {key: each for key, each in before.fingerprints.items() if each != UNREAD or key not in fingerprints}
+    multi.set_watch(before._replace(fingerprints=fingerprints | earlier))
     return DONE
 
 

@@ -45,8 +45,6 @@ def _call_of(operation: Operation, ids: list[bytes]) -> Call | None:
         return None
     outcome = operation.outcome
     if [b"MULTI"] in lines:
-        if outcome == "ok" and _has_error(replies[:1]) and len(replies[-1]) == 1 and _has_error(replies[-1]):
-            outcome = "unknown"  # without its WATCH, the one command has run by itself
         first = lines.index([b"MULTI"]) + 1
         # The read between WATCH and MULTI still holds at EXEC.
         watched = [1] if outcome == "ok" and first > 1 and not _has_error(replies[:first]) else []

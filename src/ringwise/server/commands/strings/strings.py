@@ -116,7 +116,7 @@ def _is_one(values: dict[bytes, bytes]) -> bool:
     return len(values) == 1
 
 
-@plan(step_if=_is_one, conditional_if=_is_one, crosses=True)
+@plan(step_if=_is_one, conditional_if=_is_one, decides_if=always, crosses=True)
 def set_all_new(view: View, values: _Values) -> Value:
     """Runs MSETNX: sets all keys and returns 1 if none of them exists, and otherwise returns 0. It fails if several keys
     cannot be handled in one step.
