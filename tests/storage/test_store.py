@@ -16,6 +16,7 @@ from tests.storage.machine import SMALL, Machine
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS, slot_of
 from ringwise.core.data.keys import (
+    HINTS,
     POSITION_BITS,
     BucketIncarnation,
     first_incarnation,
@@ -23,6 +24,7 @@ from ringwise.core.data.keys import (
     position_of,
     storage_key,
 )
+from ringwise.core.local.late_writes import LATE
 from ringwise.core.local.step_rows import row_key_of
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.sim.engine import ModelEngine, ModelWriter
@@ -750,4 +752,5 @@ def test_s3_in_mode_batch_only_what_is_no_cache_waits_for_the_disk_unless_caches
 
     cached, kept = cache.row_key(b"k"), BucketIncarnation(0, 1).row_key(b"k")
     assert waits(cached) is waits(row_key_of(cached)) is syncs_caches
+    assert waits(HINTS.row_key(LATE + cached))
     assert waits(kept) and waits(row_key_of(kept)) and waits(row_key_of(cached), row_key_of(b""))

@@ -29,16 +29,17 @@ UNNEEDED_COPIES = 1 << 11  # no open batch has written such a copy again
 LOG = 1 << 12
 ACKNOWLEDGEMENTS = 1 << 13
 VOTES = 1 << 14  # behind the acknowledgements of the writes that came with them
-SYNCED_ANSWERS = 1 << 15
-STEP_QUESTIONS = 1 << 16  # behind this node's own votes, for which its accepts wait
-FORWARD_REPLIES = 1 << 17
-WAITERS = 1 << 18
-EVICTION = 1 << 19
-QUIESCENCE = 1 << 20
-TOMBSTONES = 1 << 21
-KEY_EVENTS = 1 << 22
-MESSAGES = 1 << 23
-LOCKS = 1 << 24  # The steps for which a lock waits have ended before.
+GATHERED = 1 << 15  # work that has waited for the rest of its turn, and not for the disk
+SYNCED_ANSWERS = 1 << 16
+STEP_QUESTIONS = 1 << 17  # behind this node's own votes, for which its accepts wait
+FORWARD_REPLIES = 1 << 18
+WAITERS = 1 << 19
+EVICTION = 1 << 20
+QUIESCENCE = 1 << 21
+TOMBSTONES = 1 << 22
+KEY_EVENTS = 1 << 23
+MESSAGES = 1 << 24
+LOCKS = 1 << 25  # The steps for which a lock waits have ended before.
 
 ALL = 2 * LOCKS - 1
 WITHIN_A_TURN = WAITERS - 1  # a long turn runs these from time to time
@@ -52,12 +53,24 @@ class TurnEnd:
     A set of phases is an integer with one bit for each, because hot paths add to it.
     """
 
-    __slots__ = ("_calls", "asked", "next")
+    __slots__ = ("_calls", "_gathered", "asked", "next")
 
     def __init__(self) -> None:
         self.asked = 0
         self.next = 0  # for the next turn, which may bring the sync or the answer that they wait for
-        self._calls: dict[int, Callable[[], None]] = {}
+        self._calls: dict[int, Callable[[], None]] = {GATHERED: self._run_gathered}
+        self._gathered: list[Callable[[], None]] = []
+
+    def later(self, work: Callable[[], None]) -> None:
+        """Calls `work` at the end of this turn, so that it can serve all that the turn brings."""
+        self._gathered.append(work)
+        self.asked |= GATHERED
+
+    def _run_gathered(self) -> None:
+        gathered = self._gathered
+        self._gathered = []
+        for work in gathered:
+            work()
 
     def on(self, phase: int, call: Callable[[], None]) -> None:
         assert phase not in self._calls, "a phase belongs to one protocol"

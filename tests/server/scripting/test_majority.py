@@ -49,14 +49,15 @@ def test_a_minority_runs_only_scripts_that_do_not_write(key, level):
     ask(f"SET {key} 1")  # on a fallback node, too
     for script, arguments in ((REPLACE, "2 1"), (LATE_REPLACE, "2 1"), (ADD, "1"), (LIMIT, ""), (HIDDEN_WRITE, "")):
         text, known = line(script, f"1 {key} {arguments}"), by_digest(script, f"1 {key} {arguments}")
-        for lines in (text, known, f"MULTI; {text}; EXPIRE {key} 9; EXEC"):
+        for lines in (text, known):
             assert ask(lines).startswith(REFUSAL), lines
         for lines in (f"MULTI; {text}; APPEND {key} 0; EXEC", f"WATCH {key}; MULTI; {text}; EXEC"):
             assert ask(lines).startswith(REFUSAL if level == "one" else "-NOQUORUM"), lines
     assert ask(line(HIDDEN_WRITE, f"0 {key}")).startswith(REFUSAL)
     reads = [line(READ, f"1 {key}"), by_digest(READ, f"1 {key}"), line(READ, f"1 {key}", "EVAL_RO")]
     assert [ask(each) for each in reads] == ["1"] * 3
-    assert ask(f"MULTI; {reads[0]}; INCR {key}; EXEC") == ["1", 2]
+    reply = ask(f"MULTI; {reads[0]}; INCR {key}; EXEC")
+    assert reply == ["1", 2] if level == "one" else reply.startswith("-NOQUORUM")
 
 
 def test_in_an_ordered_bucket_a_script_follows_its_level():

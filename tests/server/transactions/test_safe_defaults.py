@@ -81,6 +81,9 @@ DECIDING = [
     ("RPUSH k job", "MULTI; LRANGE k 0 0; LTRIM k 1 -1; EXEC"),
     ("SET k job", "MULTI; GET k; DEL k; EXEC"),
     ("SET {k}a 1", "MULTI; GET {k}a; GET {k}b; EXEC"),
+    ("SET k job", "MULTI; GETEX k; DEL k; EXEC"),
+    ("SET k job", "MULTI; EVAL return%20redis.call('get',KEYS[1]) 1 k; DEL k; EXEC"),
+    ("ZADD k 1 job", f"MULTI; {'ZADD k 2 other; ' * 70}ZPOPMIN k; EXEC"),
     ("SADD k job", "SPOP k"),
     ("ZADD k 1 job", "ZPOPMIN k"),
     ("SET k job", "GETDEL k"),
@@ -110,6 +113,7 @@ def test_only_the_larger_side_of_a_partition_decides(setup, line, name):
         ("INCR k", 1),
         ("RPUSH k v", 1),
         ("MULTI; HSET k f v; EXPIRE k 9; EXEC", [1, 1]),
+        pytest.param(f"MULTI; {'ZADD k 1 m; ' * 70}EXEC", [1] + [0] * 69, id="a long MULTI"),
         ("SET k v; DEL k {k}other", 1),
         ("SET k v; DEL k OTHER", 1),
         ("SET k v; MGET k OTHER", ["v", None]),
@@ -231,6 +235,26 @@ def test_nothing_is_refused_while_one_node_is_down(setup, line, down):
     cluster.ask("b", setup)
     cluster.do(f"crash {down}")
     assert not str(cluster.ask("e", line)).startswith("-")
+
+
+@pytest.mark.parametrize("name", "be")
+@pytest.mark.parametrize(("line", "reply"), [("MGET", ["1"] * 3), ("DEL", 3), ("MSET", "OK")])
+def test_a_transaction_leaves_an_owner_whose_disk_hangs(line, reply, name):
+    cluster = Cluster()
+    keys = ["k", cluster.key_with("abe".__eq__), cluster.key_with(lambda owners: "a" not in owners)]
+    cluster.ask("a", "; ".join(f"SET {key} 1" for key in keys))
+    cluster.do("tick 3000", "disk b slow", "a> SET {k}unsynced 1")
+    began_ms = cluster.now_ms
+    assert cluster.ask(name, " ".join([line, *(f"{key} 2" if line == "MSET" else key for key in keys)])) == reply
+    assert cluster.now_ms - began_ms < 2 * FAST.request_timeout_ms
+
+
+def test_a_deletion_of_several_keys_does_not_wait_long_for_an_overloaded_owner():
+    cluster = Cluster()
+    cluster.do("disk a overloaded")
+    began_ms = cluster.now_ms
+    cluster.ask("a", f"DEL k {cluster.key_with('abe'.__eq__)}")
+    assert cluster.now_ms - began_ms < FAST.request_timeout_ms
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import msgspec
 
+from ringwise.core.cluster.document import NODE_ID_BYTES
 from ringwise.core.data import record as records
 from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_sync import is_stub
@@ -60,7 +61,10 @@ def row_key_of(lane: bytes) -> bytes:
 def serves_cache(row_key: bytes) -> bool:
     """Returns whether a row is of a `memory` bucket, or is a vote or a hint on a key of such a bucket."""
     if row_key.startswith(HINTS.prefix):
-        row_key = key_of(row_key)[len(STEPS) :]
+        key = key_of(row_key)
+        owner, row_key = key[:NODE_ID_BYTES], key[NODE_ID_BYTES:]
+        if not any(owner):  # a late write (late_writes.py)
+            return False
     return len(row_key) > BUCKET_BYTES and is_memory_row(row_key)
 
 

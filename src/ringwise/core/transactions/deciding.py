@@ -70,7 +70,7 @@ class Decision:
             raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
         acceptor.accept_row(change.row_key, frame.lease.ballot, frame.lease.epoch, change.row)
         self.group.changes.append(change)
-        self._voting.wait_for_log(only_reads=False)
+        self._voting.wait_for_log(only_reads=False, may_give_up=False)
         self._voting.check_topology()
         along = self._along(frame)
         round_ = self._ask_to_accept(frame, along)

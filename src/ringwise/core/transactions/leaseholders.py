@@ -29,7 +29,7 @@ class Leaseholders:
         self._peers = shared.peers
         self._bucket = bucket
         self._level = level
-        self._avoided = avoided
+        self._avoided = {shared.peers.me: 1} | avoided if shared.store.slow_sync_ms else avoided
         self._named = named
         self._has_events = bucket.has_events
         self.by_slot: dict[int, NodeId] = {}

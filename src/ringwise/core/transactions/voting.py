@@ -24,7 +24,7 @@ from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consensus.rounds import Round
 from ringwise.core.consistency import EACH, EVERYWHERE, Level
 from ringwise.core.data.ballots import NO_BALLOT
-from ringwise.core.errors import Busy, Flushed, WritesStopped
+from ringwise.core.errors import Busy, Flushed, TooLate, WritesStopped
 from ringwise.core.fibers import Future, wait
 from ringwise.core.local.proposals import withdraw
 from ringwise.core.local.shared_state import SharedState
@@ -334,10 +334,20 @@ class ParticipantVoting:
             raise Busy(LOST)
         return unfit
 
-    def wait_for_log(self, only_reads: bool) -> None:
-        wait(partial(self._acceptor.after_log, is_synced=self.level.synced))
-        if self._shared.store.failed and not only_reads:
-            raise WritesStopped(self._shared.store.failure)
+    def wait_for_log(self, only_reads: bool, may_give_up: bool = True) -> None:
+        """Waits until the log has this node's votes. With `may_give_up`, it raises TooLate if the disk hangs, so that another
+        owner takes this node's place.
+        """
+        shared = self._shared
+        logged = Future()
+        self._acceptor.after_log(logged.set, self.level.synced)
+        if may_give_up and shared.store.sync_mode == "batch":
+            timeout_ms = shared.config.request_timeout_ms * shared.now.timeout_factor
+            patience_ms = min(timeout_ms, timeout_ms / 2 + 2 * shared.store.sync_ms)
+            shared.peers.timers.after(patience_ms, lambda: logged.set(TooLate()))
+        logged.get()
+        if shared.store.failed and not only_reads:
+            raise WritesStopped(shared.store.failure)
 
     # -- the end
 

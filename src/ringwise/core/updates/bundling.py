@@ -92,7 +92,7 @@ class Bundling(NodeProtocol):
         level = RAISED_QUORUM if waiting.level.sloppy else waiting.level
         if (sent := self._unsent.get(row_key)) is None or len(sent.steps) == BUNDLED_MAX or sent.level != level:
             sent = self._unsent[row_key] = _Sent(self, name, bucket, level, [])
-            self._keys.acceptor.after_log(partial(self._send, row_key, sent))
+            self._turn.later(partial(self._send, row_key, sent))
         sent.steps.append(waiting)
         return True
 

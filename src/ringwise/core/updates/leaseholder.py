@@ -202,7 +202,7 @@ class Leaseholder(NodeProtocol):
         self._leases.acquire(lease, queue.waiting[0].level, only_chooses=True)
         is_read = lease.forgo_grants()
         if is_read:
-            keys.acceptor.after_log(go_on)
+            self._turn.later(go_on)
         else:
             go_on()
 
@@ -340,7 +340,7 @@ class Leaseholder(NodeProtocol):
                 self._leases.release(lease)
                 self._begin(queue)
 
-        self._keys.acceptor.after_log(go_on)
+        self._turn.later(go_on)
 
     def give_up_lease(self, name: bytes) -> None:
         """Stops keeping the lease of a grouped bucket. The lease is released at once if no attempt runs, and otherwise after

@@ -56,6 +56,7 @@ from ringwise.wire.resp import Request
 
 PATIENCE_TIMEOUTS = 10  # New attempts follow each other for so many request timeouts after the quick ones.
 ATTEMPTS_AT_ONCE = 4  # So many attempts follow each other without a pause.
+IMPATIENT_ATTEMPTS = 12  # Then a command that can go key by key does so, unless it has met a conflict (R23).
 PAUSE_MS = 20
 TIMES_MAX = 2  # It runs again so many times for a later TIME, since the names of its keys may depend on the time.
 LINES_SEEN_MAX = 64  # A step is planned by so many lines or keys.
@@ -304,8 +305,10 @@ class _Transaction:
             return False
         if len(self._members) > 1 and failed_before >= ATTEMPTS_AT_ONCE:
             return False
-        if self._lessons.is_impatient and (failure.code == QuorumNotReached.code or failure.cause == Cause.UNDECIDED):
-            return False
+        if self._lessons.is_impatient and not isinstance(failure, Conflict | Expired | Rerun):
+            is_lasting = failure.code == QuorumNotReached.code or failure.cause == Cause.UNDECIDED
+            if is_lasting or failed_before >= IMPATIENT_ATTEMPTS:
+                return False
         if failure.code == QuorumNotReached.code:
             return self._node.peers.has_just_lost_link
         return failure.code == Busy.code and not isinstance(failure, TooSlow | Abandoned)

@@ -302,7 +302,7 @@ class AcrossView(GroupView, kw_only=True):
 
     def put(self, values: Mapping[bytes, bytes], expiry_ms: int = 0) -> Value:
         self.pending_bytes += sum(map(len, self.arguments))
-        items = self._items_of(strings.set_, [(key, value, expiry_ms) for key, value in values.items()])
+        items = self._items_of(strings.set_, [(key, value, expiry_ms) for key, value in paced_if_many(values.items())])
         _or_abort(self.used.run_unheard, items)
         return DONE
 

@@ -272,8 +272,11 @@ class GroupStep(WideStep):
 
     @property
     def needs_majority(self) -> bool:
-        """Returns whether the step cannot merge. A script that may write does not count, because it has its level raised."""
-        return self.task.is_whole or self._has_deciding_line(counts_scripts=False)
+        """Returns whether the step cannot merge. A script that may write does not count, because it has its level raised.
+        Very many lines are not parsed here, because their sender has done that for `is_whole`.
+        """
+        task = self.task
+        return task.is_whole or (len(task.lines) <= PARSED_LINES_MAX and self._has_deciding_line(counts_scripts=False))
 
     def _has_deciding_line(self, counts_scripts: bool) -> bool:
         """Returns whether a line decides. Very many lines are not parsed, and any command that may decide counts."""

@@ -44,7 +44,7 @@ from ringwise.server.node_interface import Node
 from ringwise.wire.replies import error
 
 NO_TASK = Task(b"", True, 2, 0, [], {}, False)  # so no command is by itself, and stages a copy (V11)
-_BLIND: dict[str, Callable[..., object]] = {name_of(strings.set_): strings.overwrite}  # Only `AcrossView.put` sends it.
+_BLIND: dict[str, Callable[..., object]] = {name_of(strings.set_): strings.overwrite}  # Its senders need no old value.
 
 
 class ItemView(GroupView):

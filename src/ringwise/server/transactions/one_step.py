@@ -14,7 +14,7 @@ from ringwise.core.errors import Failure, NotHere, OverLimit, QuorumNotReached
 from ringwise.core.operations.group import NoStep, no_step
 from ringwise.core.peers.scripts import digest_of
 from ringwise.core.sink import OWN_COPY
-from ringwise.core.slices import paced_if_many
+from ringwise.core.slices import paced, paced_if_many
 from ringwise.server.access.screening import selected_after
 from ringwise.server.commands import pubsub, scripts
 from ringwise.server.connection.command_queue import Watch
@@ -24,7 +24,7 @@ from ringwise.server.errors import CommandError, is_refusal
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call, Command, level_in, parts_of_at
 from ringwise.server.execute.function import Function, function_of
-from ringwise.server.execute.group_step import ABSENT, Discarded, Result
+from ringwise.server.execute.group_step import ABSENT, PARSED_LINES_MAX, Discarded, Result
 from ringwise.server.execute.groups import has_majority, may_cross
 from ringwise.server.execute.key_step import reply_to
 from ringwise.server.execute.lines import Lines
@@ -48,6 +48,7 @@ UNTIMED_MAX = 8  # So many commands are added without checking the time slice.
 _TIME = [b"EVAL_RO", b"return redis.call('time')", b"0"]  # as a line that every owner can run in a step
 _AS_SCRIPT = [b"EVAL_RO", b"return redis.call(unpack(ARGV))", b"0"]  # the same for the command that follows
 _LISTINGS = frozenset(("keys", "scan", "dbsize", "randomkey"))
+_READING_WRITES = frozenset(("getex", "hgetex"))  # They return a value, and yet decide nothing by themselves.
 _DELETIONS = frozenset(("del", "unlink"))
 
 Known: TypeAlias = Mapping[int, bytes | Callable[[], bytes]]  # the replies so far, by position
@@ -143,7 +144,7 @@ class OneStep:
         self._names.append(command.name)
         self._keys.update(dict.fromkeys(keys))
         self._levels[level.code] = level
-        self._reads |= command.only_reads
+        self._reads |= command.only_reads or command.is_script or command.name in _READING_WRITES
         self._writes |= "write" in command.flags
         self._has_script |= command.is_script or function.finds_keys(line)
         self._script_may_write |= command.is_script and not command.only_reads
@@ -303,8 +304,7 @@ class OneStep:
 
         step = Lines([*self._lines.values()], keys, level, self._writes, self._watch is None, self._may_cross)
         step.crosses = self._may_cross and (self._groups != 1 or self._lists or self._bytes > STEP_BYTES_MAX)
-        # A read and a write of one key decide together, as GETDEL does.
-        step.is_whole = self._is_safe and (len(keys) > 1 or bool(watched) or (self._reads and self._writes))
+        step.is_whole = self._is_safe and view.at_length(self._cannot_merge)
         step.script_may_write = self._script_may_write
         step.watched = watched
         step.messages = [*self._messages.values()]
@@ -327,6 +327,16 @@ class OneStep:
         if result is NOT_ONE:
             raise self._obstacle("its level")
         return self._replies if result.fingerprints == watched else None
+
+    def _cannot_merge(self) -> bool:
+        """Returns whether the commands together need a majority (R23). A read and a write of one key decide, as GETDEL does."""
+        if len(self._possible) > 1 or self._watch or (self._reads and self._writes):
+            return True
+        call = self._call
+        unparsed = (
+            paced(self._on_keys) if len(self._lines) > PARSED_LINES_MAX else ()
+        )  # The step parses fewer by itself.
+        return any(function.decides(view_of(call.node, line, call.client.protocol)) for function, line in unparsed)
 
     def _run_alone(self, view: PlanView, key: bytes) -> Known:
         """Runs a transaction that has one read and some messages, and returns the replies by position. The read runs as an
