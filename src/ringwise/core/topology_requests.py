@@ -230,7 +230,11 @@ class TopologyRequests(NodeProtocol):
             self._wait(_Pending(epoch, deadline_ms, is_safe, partial(decided, document), partial(fail_late, epoch)))
 
         propose = partial(self._propose, change_noting_owners, await_members, failed, not_agreed, deadline_ms)
-        self._guard.ask_members(quorums, propose, failed)
+        ask_members = partial(self._guard.ask_members, quorums, propose, failed)
+        if self._forming.is_unsure:  # Such a node keeps away from the members, and its error says why.
+            self._forming.wait(ask_members, Then(lambda _record: None, failed), 0)
+        else:
+            ask_members()
 
     def replace(self, name: str, done: Callable[[LostMember | Failure], None]) -> None:
         """Declares the data of a member lost, so that an empty node can take its place. A second request does no harm."""
