@@ -225,8 +225,16 @@ def test_a_large_job_fits_into_a_receipt():
     assert queue.command("c>", LIST) == ["c< [x]"]
 
 
-@pytest.mark.parametrize("cut", ["a>bc", "ad>bce"])
-@pytest.mark.parametrize(("line", "reply"), [("LPUSH k y", "2"), ("RPOP k", "x")])
+@pytest.mark.parametrize(
+    ("cut", "line", "reply"),
+    [
+        ("a>bc", "LPUSH k y", "2"),
+        ("a>bc", "RPOP k", "x"),
+        ("ad>bce", "LPUSH k y", "2"),
+        ("ad>bce", "RW.AT local_quorum RPOP k", "x"),
+        ("ad>bce", "RPOP k", "-NOQUORUM"),
+    ],
+)
 def test_a_step_goes_on_at_quorum_although_its_first_owner_has_no_majority(cut, line, reply):
     queue = Queue("RPUSH k x")
     queue.command("cut", cut)
