@@ -84,8 +84,6 @@ class ReadFunction(Function):
         values = self.parse(view)
         if self.outlines and view.bucket.rules.atomic and _is_across(call):
             view.start(across)
-        elif call.command.keys[1] != 1 and _reads_at_one_moment(call):
-            view.start(_read_snapshot, self, values, self._kind)
         else:
             view.start(_read, self, values, self._kind)
 
@@ -93,23 +91,20 @@ class ReadFunction(Function):
         return True
 
 
-def _reads_at_one_moment(call: Call) -> bool:
-    """Returns whether a read has several keys that only a transaction can show at one moment, and should try that. A bucket that
-    merges or caches what is read gets its reads key by key.
+def _read_snapshot(view: PlanView, keys: Sequence[bytes]) -> Value:
+    """Answers a read of several keys by a transaction (R23). Returns None if it has to go key by key, as it does in a bucket
+    that merges or caches what is read.
     """
-    bucket = call.node.bucket
-    if bucket.merge or bucket.rules.cache_ms or not wants_one_moment(bucket, call.level):
-        return False
-    return len(keys_of(call)) > 1 and not keys_of_step(call)
-
-
-def _read_snapshot(view: PlanView, function: Function, values: Sequence[Any], kind: type[Gather]) -> Value:
+    call = view.call
+    bucket = view.bucket
+    if bucket.merge or bucket.rules.cache_ms or not wants_one_moment(bucket, call.level) or len(keys_of(call)) < 2:
+        return None
     if (found := at_one_moment(view)) is None:
-        return _read(view, function, values, kind)
+        return None
     reply, records = found
     view.records = defaultdict(bytes, records)
-    _count_hits(view, view.call.command.keys_of(view.arguments), reply)
-    return _send(view.call, reply)
+    _count_hits(view, keys, reply)
+    return _send(call, reply)
 
 
 def _read(view: PlanView, function: Function, values: Sequence[Any], kind: type[Gather] = Gather) -> Value:
@@ -123,6 +118,8 @@ def _read(view: PlanView, function: Function, values: Sequence[Any], kind: type[
     keys = call.command.keys_of(call.arguments)
     cache = clients.replies
     of_step = keys_of_step(call)
+    if len(keys) > 1 and not of_step and _read_snapshot(view, keys) is not None:
+        return ANSWERED
     view.needed = OWN_COPY
     try:
         if of_step and len(keys) == 1 and call.command.only_reads and reads_here(view.node, call.level):
