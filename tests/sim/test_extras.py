@@ -54,7 +54,7 @@ def the_events_of_a_turn_leave_in_reverse(patch):
     send_ready = KeyEvents._send_ready
 
     def in_reverse(self):
-        self._queue = dict.fromkeys(reversed(self._queue))
+        self.queue = dict.fromkeys(reversed(self.queue))
         send_ready(self)
 
     patch.setattr(KeyEvents, "_send_ready", in_reverse)
