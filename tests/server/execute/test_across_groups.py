@@ -293,12 +293,14 @@ def test_watch_reads_its_groups_side_by_side():
     assert ask(f"WATCH {keys}; MULTI; SET c 1; EXEC") == ["OK"]
 
 
-def test_a_watch_that_fails_for_some_groups_watches_none():
+def test_a_watch_that_fails_for_some_groups_fails_the_next_exec_only():
     cluster = Racing(5)
     ask, keys = cluster.client(cluster.nodes[0]), " ".join(f"key{at}" for at in range(40))
     cluster.frozen = {node.id for node in cluster.nodes[3:]}
     assert ask(f"RW.AT strong WATCH {keys}").startswith(("-NOQUORUM", "-TRYAGAIN"))
-    assert ask.session.client.multi.watch is None and ask("PING") == "PONG"
+    cluster.frozen = set()
+    assert ask("MULTI; SET c 1; EXEC") is None
+    assert ask("MULTI; SET c 1; EXEC") == ["OK"]
 
 
 def test_an_error_keeps_the_earlier_changes_and_a_limit_keeps_none(monkeypatch):
