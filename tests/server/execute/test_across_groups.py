@@ -1,6 +1,7 @@
 """R17: scripts and watched transactions take keys of any groups. Seven nodes, so that two groups can have no owner in common."""
 
 import random
+from itertools import permutations
 from urllib.parse import quote
 
 import pytest
@@ -299,6 +300,7 @@ def test_a_watch_that_fails_for_some_groups_fails_the_next_exec_only():
     cluster.frozen = {node.id for node in cluster.nodes[3:]}
     assert ask(f"RW.AT strong WATCH {keys}").startswith(("-NOQUORUM", "-TRYAGAIN"))
     cluster.frozen = set()
+    cluster.until(lambda: all(one.is_up(other.id) for one, other in permutations(cluster.nodes, 2)))
     assert ask("MULTI; SET c 1; EXEC") is None
     assert ask("MULTI; SET c 1; EXEC") == ["OK"]
 

@@ -34,9 +34,7 @@ class Lines(Struct, eq=False):
     may_cross: bool = False
     is_whole: bool = False  # as in `Task`
     crosses: bool = False  # they are known to use several groups
-    is_lone: bool = (
-        False  # they are one command that names all its keys, so its connection goes on with other keys (B2)
-    )
+    is_lone: bool = False  # they are one command that names all its keys, so it holds back no other keys (B2)
     copies: bool = False  # the one line may move a collection of any size across groups
     snapshot: Snapshot | None = None  # The one line can also go key by key, so it waits for no majority (R23).
     script_may_write: bool = False
