@@ -19,6 +19,9 @@ come back while the others run.
 `--victims paused` is a run of another kind, for RQ and Celery with their default settings. Each of three nodes has `--workers`
 workers, and one node is paused for 1.2 s and for 4 s while they work. Then a redis-server is paused in the same way. On both, as
 many workers must exit, and as many tasks be lost, fail or run twice.
+
+`--victims datacenter` runs them in a grouped bucket at `local_quorum`, and kills the other one of two data centres. One worker is
+older than the outage, and one starts during it. None may exit, and each task must succeed once.
 """
 
 from __future__ import annotations
@@ -38,6 +41,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from harness import report, servers
+from harness.dev_cluster import DevCluster
 from harness.servers import BenchmarkError, Process
 from harness.trials import Parser, Trial
 
@@ -57,7 +61,7 @@ VICTIMS = {"none": "no node", "others": "a node without clients", "own": "a work
 # With default settings: the worker, and what it says when it is ready.
 DEFAULT_WORKERS = {
     "celery": ("celery -A celery_defaults worker --concurrency 2 --loglevel info --hostname worker{number}", "ready."),
-    "rq": ("rq.cli worker --url redis://127.0.0.1:{port}", "Listening on"),
+    "rq": ("rq.cli worker --url {url}", "Listening on"),
 }
 PAUSES_S = 1.2, 4.0
 TASKS_PER_WORKER = 15  # for each pause
@@ -130,6 +134,9 @@ class Run:
         self._settings = f"RUNS={self._file}", f"ABANDONED_S={abandoned_s}", f"PYTHONPATH={APPS}{os.pathsep}{LIBRARIES}"
         self._programs: list[Process] = []
 
+    def url_of(self, server: Server) -> str:
+        return f"redis://127.0.0.1:{server.port}/{self._database}"
+
     def start(self, name: str, server: Server, words: str, *settings: str, may_fail: bool = False) -> Process:
         first, *rest = words.split()
         command = [sys.executable, "-m", first]
@@ -139,7 +146,7 @@ class Run:
             command = [f"PYTHONPATH={APPS}{os.pathsep}{libraries.install('arq')}", *command]
         line = [
             "env",
-            f"BROKER=redis://127.0.0.1:{server.port}/{self._database}",
+            f"BROKER={self.url_of(server)}",
             *self._settings,
             *settings,
             *command,
@@ -238,15 +245,11 @@ def run_with_defaults(trial: Trial, library: str, workers_per_node: int, on_redi
     nodes = _redis(trial, directory) * 3 if on_redis else _ringwise(trial, directory, 3)
     programs, (words, ready) = Run(trial, 0, NEVER_S, 0), DEFAULT_WORKERS[library]
     workers = [
-        programs.start(f"worker{at}", node, words.format(number=at, port=node.port), may_fail=True)
+        programs.start(f"worker{at}", node, words.format(number=at, url=programs.url_of(node)), may_fail=True)
         for at, node in enumerate(nodes * workers_per_node)
     ]
     for worker in workers:
         worker.wait_for(ready)
-
-    def exited() -> list[Process]:
-        return [worker for worker in workers if worker.popen.poll() is not None]
-
     tasks, hold = 0, trial.directory / "hold"
     for seconds in PAUSES_S:
         hold.touch()  # so that the workers are busy when the pause begins, however slow the sender is
@@ -255,12 +258,49 @@ def run_with_defaults(trial: Trial, library: str, workers_per_node: int, on_redi
         hold.unlink()
         nodes[0].pause([seconds])
         programs.wait_for(partial(_has_run, tasks), DEFAULT_SILENT_S_MAX)
-    succeeded = int(programs.call(nodes[-1], f"{library}_defaults count {tasks}").split()[-1])
+    return _outcome(programs, nodes[-1], library, workers, tasks)
+
+
+def _outcome(programs: Run, server: Server, library: str, workers: list[Process], tasks: int) -> Outcome:
+    succeeded = int(programs.call(server, f"{library}_defaults count {tasks}").split()[-1])
     time.sleep(REPEATS_S)
-    for worker in exited():
+    exited = [worker for worker in workers if worker.popen.poll() is not None]
+    for worker in exited:
         report.say(f"{worker.log.stem} has exited:\n{worker.tail()}")
     runs = programs.counts()
-    return Outcome(tasks, len(exited()), tasks - len(runs), len(runs) - succeeded, runs.total() - len(runs))
+    return Outcome(tasks, len(exited), tasks - len(runs), len(runs) - succeeded, runs.total() - len(runs))
+
+
+def run_without_a_datacenter(trial: Trial, library: str) -> Outcome:
+    cluster = DevCluster.of(trial, "--datacenters", "2", nodes=6)
+    # Celery's scripts and RQ's watched transactions use several keys, which only as one group need no other data centre.
+    cluster.command("bucket", "set", 1, "--grouped", "--level", "local_quorum", "--port", cluster.port)
+    homes = {node: cluster.client(node).info("server")["datacenter"] for node in cluster.ports}
+    far = [node for node, home in homes.items() if home != homes[1]]
+    near = [Server(port, partial(cluster.start_again, node)) for node, port in cluster.ports.items() if node not in far]
+    programs, (words, ready) = Run(trial, 0, NEVER_S, 1), DEFAULT_WORKERS[library]
+    workers, tasks = [], 0
+    for at, node in enumerate(near[:2]):
+        if workers:
+            cluster.kill(*far)
+        line = words.format(number=at, url=programs.url_of(node))
+        workers.append(programs.start(f"worker{at}", node, line, may_fail=True))
+        workers[-1].wait_for(ready)
+        first, tasks = tasks, tasks + TASKS_PER_WORKER * len(workers)
+        programs.call(near[-1], f"{library}_defaults send {first} {tasks}")
+        programs.wait_for(partial(_has_run, tasks), DEFAULT_SILENT_S_MAX)
+        outcome = _outcome(programs, near[-1], library, workers, tasks)
+    return outcome
+
+
+def check_outages(trial: Trial, only: list[str]) -> None:
+    rows = []
+    for library in only:
+        with trial.part(f"{library}, a data centre killed") as part:
+            outcome = run_without_a_datacenter(part, library)
+            part.expect(outcome == Outcome(outcome.tasks, 0, 0, 0, 0), f"{outcome}")
+        rows.append([library, *outcome])
+    trial.table("One of two data centres is down", ("library", *Outcome._fields), rows)
 
 
 def compare_pauses(trial: Trial, only: list[str], workers_per_node: int) -> None:
@@ -288,12 +328,14 @@ def check(
 ) -> None:
     install()
     kinds = ["own"] if redis else victims if kills else ["none"]
-    if "paused" in kinds:
-        if compared := [library for library in only if library in DEFAULT_WORKERS]:
-            compare_pauses(trial, compared, workers)
-        if not (kinds := [kind for kind in kinds if kind != "paused"]):
-            trial.expect(compared, f"--victims paused is only for {' and '.join(DEFAULT_WORKERS)}")
-            return
+    with_defaults = [library for library in only if library in DEFAULT_WORKERS]
+    if with_defaults and "paused" in kinds:
+        compare_pauses(trial, with_defaults, workers)
+    if with_defaults and "datacenter" in kinds:
+        check_outages(trial, with_defaults)
+    if not (kinds := [kind for kind in kinds if kind in VICTIMS]):
+        trial.expect(with_defaults, f"these victims are only for {' and '.join(DEFAULT_WORKERS)}")
+        return
     rows = []
     for library, kind in product(only, kinds):
         fault = "killed and paused" if pause else "killed"
@@ -312,7 +354,7 @@ if __name__ == "__main__":
     parser = Parser(__doc__)
     parser.add_argument("--tasks", type=int, default=10_000)
     parser.add_some_of("--only", WORKERS)
-    parser.add_some_of("--victims", [*VICTIMS, "paused"])
+    parser.add_some_of("--victims", [*VICTIMS, "paused", "datacenter"])
     parser.add_argument("--kills", type=int, default=1, help="of each victim; 0: only the healthy run")
     parser.add_argument("--pause", action="store_true", help="also pause each node that is killed")
     parser.add_argument("--redis", action="store_true", help="kill a redis-server in the place of the cluster")

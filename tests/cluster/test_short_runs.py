@@ -93,6 +93,11 @@ def test_task_queues_work_through_pauses_as_on_redis():
     assert figures_of(command, "\n".join(rows))
 
 
+def test_task_queues_work_without_the_other_data_centre():
+    command = "checks.compatibility.task_queues --only celery,rq --victims datacenter"
+    assert figures_of(command, "| celery | # | 0 | 0 | 0 | 0 |\n| rq | # | 0 | 0 | 0 | 0 |")
+
+
 def test_both_python_clients_are_measured(shared):
     assert all(figures_of(f"bench.client --port {shared.port} --callers 2 --calls 50 --pairs 1", "| put | # | # |"))
 
