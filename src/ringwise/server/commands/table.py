@@ -427,7 +427,7 @@ TABLE = CommandTable((
     _row("incrby", 3, "write denyoom fast", ONE_KEY, counters.incrby, "Adds to a number"),
     _row("incrbyfloat", 3, "write denyoom fast", ONE_KEY, counters.incrbyfloat, "Adds a decimal number to a number"),
     _row("info", -1, ABOUT, NO_KEYS, server_info.info, "Returns figures about this node"),
-    _row("keys", 2, "readonly", NO_KEYS, listing.keys, "Returns the keys that match a pattern, at most 100,000", all_keys=True),
+    _row("keys", 2, "readonly", NO_KEYS, listing.keys, "Returns the keys that match a pattern, at most a million", all_keys=True),
     _row("lcs", -3, "readonly", (1, 2, 1), lcs.lcs,
          "Returns the longest common subsequence of two values, which may have at most 4,096 bytes together. "
          "Arguments: key key [LEN | IDX …]"),

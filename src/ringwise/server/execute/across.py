@@ -49,7 +49,7 @@ from ringwise.server.execute.long_replies import REPLY_BYTES_MAX
 from ringwise.server.execute.participant_commands import NO_TASK
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.publishing import AT_ONCE, StepMutexes
-from ringwise.server.execute.used_groups import Diverged, Rerun, TooSlow, UsedGroups, check_limits
+from ringwise.server.execute.used_groups import GROUPS_MAX, Diverged, Rerun, TooSlow, UsedGroups, check_limits
 from ringwise.server.execute.view import view_of
 from ringwise.server.execute.walk import matching_keys
 from ringwise.wire.resp import Request
@@ -483,7 +483,7 @@ class _Transaction:
             listing = self._listings[pattern] = self._node.transactions.listing(self._node.bucket, pattern)
             with self._dropped_on_failure(pattern, listing):
                 listing.ask()
-                listing.scanned = {*matching_keys(self._view.call, pattern, without_fallbacks(QUORUM))}
+                listing.scanned = {*matching_keys(self._view.call, pattern, GROUPS_MAX, without_fallbacks(QUORUM))}
         return listing
 
     def _check_listings(self, used: UsedGroups) -> None:

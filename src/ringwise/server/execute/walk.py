@@ -16,9 +16,7 @@ from ringwise.server.execute.call import Call
 
 PAGE_NAMES = 256  # about two milliseconds of a turn
 SPARSE_PAGES = 4  # A key that does not match costs at most a quarter as much.
-# A reply is built in memory; clients that want more keys read them in pages.
-KEYS_MAX = 100_000
-KEYS_BYTES_MAX = 32 * 1024 * 1024
+KEYS_BYTES_MAX = 64 * 1024 * 1024  # The matching keys are held in memory; clients that want more read them in pages.
 
 
 @dataclass
@@ -65,7 +63,7 @@ class Walk:
         return page
 
 
-def matching_keys(call: Call, pattern: bytes, level: Level | None = None) -> list[bytes]:
+def matching_keys(call: Call, pattern: bytes, keys_max: int, level: Level | None = None) -> list[bytes]:
     matching = list[bytes]()
     walk = Walk(call, level=level, pattern=checked_pattern(pattern))
     size = 0
@@ -77,6 +75,6 @@ def matching_keys(call: Call, pattern: bytes, level: Level | None = None) -> lis
             raise CommandError(
                 f"ERR keys of more than {KEYS_BYTES_MAX} bytes match; use SCAN, which returns them in pages"
             )
-        if len(matching) > KEYS_MAX:
-            raise CommandError(f"ERR more than {KEYS_MAX} keys match; use SCAN, which returns them in pages")
+        if len(matching) > keys_max:
+            raise CommandError(f"ERR more than {keys_max} keys match; use SCAN, which returns them in pages")
     return matching

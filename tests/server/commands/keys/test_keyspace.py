@@ -94,8 +94,12 @@ class TestAllPages:
         assert sorted(client("KEYS cart:[0-2]")) == [b"cart:0", b"cart:1", b"cart:2"]
         assert client("KEYS nothing") == []
 
+    def test_many_keys_come_in_pieces(self, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.setattr("ringwise.server.execute.long_replies.PIECE_ELEMENTS", 3)
+        assert sorted(client("KEYS *")) == ALIVE
+
     def test_too_many_keys_are_refused_by_name(self, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("ringwise.server.execute.walk.KEYS_MAX", 20)
+        monkeypatch.setattr("ringwise.server.commands.keys.keyspace.KEYS_MAX", 20)
         monkeypatch.setattr("ringwise.server.execute.walk.PAGE_NAMES", 7)
         assert client("KEYS *") == "ERR more than 20 keys match; use SCAN, which returns them in pages"
         assert len(client("KEYS cart:*")) == 20

@@ -28,14 +28,16 @@ from ringwise.server.commands.keys.key_info import type_of
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call
+from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.planned import planned
 from ringwise.server.execute.walk import Walk, matching_keys
-from ringwise.wire.replies import Encoded, Value, bulk
+from ringwise.wire.replies import Value, bulk
 
 PAGE_NAMES_MAX = 1000  # of SCAN; the node gives about as many (core/keyspace/scan.py)
 # After so long, or so many names, a SCAN answers with the keys that it has, so that no client waits too long for a page.
 SCAN_MS = 250.0
 SCAN_NAMES = 10_000
+KEYS_MAX = 1_000_000  # of KEYS, which holds them in memory
 READ_KEYS_MAX = 5_000  # DBSIZE reads a bucket with up to so many keys, which takes a fraction of a second
 READ_RECORDS_MAX = 20_000  # and with up to so many records, including those of deleted and expired keys
 COUNT_AT_PAGES = 1, 100, 1_000  # DBSIZE asks again, since the owners may only have waited for a long transaction.
@@ -81,8 +83,8 @@ def _page_in(slots: int, walk: Walk, names: int, names_only: bool) -> Page | Non
 
 
 def keys(call: Call, pattern: bytes) -> Value:
-    matching = matching_keys(call, pattern)
-    return Encoded(b"*%d\r\n%b" % (len(matching), b"".join(map(bulk, matching))))
+    matching = matching_keys(call, pattern, KEYS_MAX)
+    return array_reply(b"*%d\r\n" % len(matching), len(matching), map(bulk, matching))
 
 
 def dbsize(call: Call) -> Value:
