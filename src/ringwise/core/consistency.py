@@ -30,8 +30,9 @@ from ringwise.core.errors import ImpossibleLevel, UnknownLevel
 
 MAJORITY = 0
 ALL_OWNERS = -1
-# The scopes of a level: all owners together, those of one data centre, or each data centre by itself.
-EVERYWHERE, LOCAL, EACH = range(3)
+# The scopes of a level: all owners together, those of one data centre, or each data centre by itself. NEAR is all owners
+# together, among which there must be a majority of this data centre.
+EVERYWHERE, LOCAL, EACH, NEAR = range(4)
 
 _COUNT = rb"((?:local_)?(?:one|quorum|strong)|each_quorum|all|[1-9][0-9]?)"
 _R_AND_W = re.compile(rb"(r|w)=%b(?:,(?!\1)(r|w)=%b)?" % (_COUNT, _COUNT))
@@ -150,7 +151,7 @@ def with_sync(level: Level, n: int) -> Level:
     The result needs at least a majority of the `n` owners. At that level, owners answer only with what is synced to their
     disks.
     """
-    both = covering((STRONG, level), n, True)
+    both = covering((STRONG, RAISED_QUORUM if level is RAISED_DEFAULT else level), n, True)
     if level.synced or (both.r == both.w == MAJORITY and both.read_scope == both.write_scope == EVERYWHERE):
         return SYNCED
     return Level(both.r, both.w, True, both.name, False, False, both.read_scope, both.write_scope, True)
@@ -231,7 +232,17 @@ RAISED_QUORUM, RAISED_LOCAL_QUORUM = (
     Level(MAJORITY, MAJORITY, True, f"r={name},w={name}", read_scope=scope, write_scope=scope, is_raised=True)
     for name, scope in ((STRONG.name, EVERYWHERE), (LOCAL_STRONG.name, LOCAL))
 )
-RAISED_DEFAULT = msgspec.structs.replace(RAISED_QUORUM, name=RAISED_QUORUM.name.upper(), is_default=True)
+# It also meets the reads and writes of its data centre that have stayed at the default level.
+RAISED_DEFAULT = Level(
+    MAJORITY,
+    MAJORITY,
+    True,
+    RAISED_QUORUM.name.upper(),
+    read_scope=NEAR,
+    write_scope=NEAR,
+    is_raised=True,
+    is_default=True,
+)
 _RAISED = {level.name.encode(): level for level in (RAISED_QUORUM, RAISED_LOCAL_QUORUM, RAISED_DEFAULT)}
 
 LEVELS = {

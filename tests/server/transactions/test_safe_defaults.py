@@ -197,6 +197,24 @@ def test_while_one_of_two_data_centres_is_down_only_what_decides_stops_unless_lo
     assert cluster.ask(cluster.eu, "RW.CONSISTENCY local_quorum; MULTI; INCR a; INCR b; EXEC") == [1, 1]
 
 
+@pytest.mark.parametrize("line", ["APPEND k x", "LPOP k", "MULTI; APPEND k x; INCR other; EXEC", "MSET k 1 other 2"])
+def test_a_step_at_the_default_level_needs_a_majority_of_its_own_data_centre_too(line):
+    cluster = TwoSites()
+    away = cluster.sites["eu"][1:]
+    cluster.do("tick 3000", f"cut {away}", "tick 3000")
+    assert cluster.ask(away[0], "SET k acknowledged") == "OK"
+    assert is_refused(cluster.ask(cluster.eu, line))  # It would miss that SET, and reads in eu would miss the step.
+    assert not is_refused(cluster.ask(cluster.us, line))
+
+
+@pytest.mark.parametrize("line", ["APPEND k x", "MSET k x other x"])
+def test_a_step_at_the_default_level_goes_on_without_one_owner_in_each_data_centre(line):
+    cluster = TwoSites()
+    cluster.do("tick 3000", *(f"crash {names[1]}" for names in cluster.sites.values()), "tick 3000")
+    assert cluster.ask(cluster.eu, line) in (1, "OK")
+    assert cluster.ask(cluster.sites["eu"][2], "GET k") == "x"
+
+
 # -- commands that change several keys
 
 CHANGING_SEVERAL = [

@@ -12,7 +12,7 @@ from enum import Enum
 import msgspec
 
 from ringwise.core.cluster.document import NodeId, PreferenceList
-from ringwise.core.consistency import EACH, EVERYWHERE, LOCAL, MAJORITY, needed
+from ringwise.core.consistency import EACH, EVERYWHERE, LOCAL, MAJORITY, NEAR, needed
 
 Outcome = Enum("Outcome", "WON LOST PENDING")
 WON, LOST, PENDING = Outcome
@@ -38,9 +38,11 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
     datacenter: str | None = None  # if all of the above are only the nodes of this data centre
     distant: PreferenceList = ()  # then the nodes in other data centres: they get the writes, and have no vote
     parts: tuple[Replicas, ...] = ()  # the replicas in each data centre, if each needs a majority of its own
+    near: Replicas | None = None  # the replicas in this data centre, if a majority of all must include theirs
     removed: PreferenceList = ()  # owners that are gone, while the survivors of a data centre share their records (T7)
     writers: PreferenceList = ()  # all that get the writes
     _voters: frozenset[NodeId] = frozenset()  # the nodes that have a vote of their own
+    by_datacenter: bool = False  # whether it has `parts` or `near`, so that one owner cannot stand in for any other
     special: bool = False  # whether some acknowledgements are no votes of their own
     votes_add_up: bool = True  # whether the vote of a node is the same, whoever else has answered
 
@@ -48,12 +50,16 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
         writers = self.owners if self.extra is None else (*self.owners, self.extra)
         msgspec.structs.force_setattr(self, "writers", writers + self.distant)
         msgspec.structs.force_setattr(self, "_voters", frozenset(self.serving) - {self.partner})
-        special = self.extra is not None or len(self.serving) < len(self.owners) or bool(self.distant or self.parts)
+        by_datacenter = bool(self.parts or self.near)
+        msgspec.structs.force_setattr(self, "by_datacenter", by_datacenter)
+        special = self.extra is not None or len(self.serving) < len(self.owners) or bool(self.distant) or by_datacenter
         msgspec.structs.force_setattr(self, "special", special)
-        msgspec.structs.force_setattr(self, "votes_add_up", self.partner is None and not self.parts)
+        msgspec.structs.force_setattr(self, "votes_add_up", self.partner is None and not by_datacenter)
 
     @property
     def scope(self) -> int:
+        if self.near:
+            return NEAR
         return EACH if self.parts else EVERYWHERE if self.datacenter is None else LOCAL
 
     def needed(self, count: int) -> int:
@@ -103,13 +109,18 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
         copy.
 
         If each data centre needs its own majority, only owners and their partners count. A data centre then adds no more
-        votes than its majority.
+        votes than its majority. With `near`, distant nodes cannot make up for the votes that this data centre lacks.
         """
         # hot path
         if not self.parts:
             if reading:
-                return len(nodes)
-            return len(self._voters.intersection(nodes)) + (self.partner in nodes and self.extra in nodes)
+                votes = len(nodes)
+            else:
+                votes = len(self._voters.intersection(nodes)) + (self.partner in nodes and self.extra in nodes)
+            if (near := self.near) is None:
+                return votes
+            lacking = near.needed(MAJORITY) - near.votes(set(filter(near.has_vote, nodes)), reading)
+            return min(votes, self.needed(MAJORITY) - lacking) if lacking > 0 else votes
         votes = 0
         for part in self.parts:
             votes += min(part.needed(MAJORITY), part.votes(set(filter(part.has_vote, nodes)), reading))

@@ -30,7 +30,7 @@ from ringwise.core.cluster.formats import FORMAT_BEFORE, Format
 from ringwise.core.cluster.machines import FAR, distance, machine_of
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
-from ringwise.core.consistency import EACH, EVERYWHERE, LOCAL
+from ringwise.core.consistency import EACH, EVERYWHERE, LOCAL, NEAR
 from ringwise.core.errors import NotReady, Replaced
 
 
@@ -133,7 +133,8 @@ class Topology:
     def in_scope(self, number: int, scope: int) -> Replicas:
         """Returns the replicas `sets[number]`, with votes only for the nodes that count in a consistency level's scope (R10).
 
-        The scope is EVERYWHERE, LOCAL (one data centre), or EACH (a majority in every data centre).
+        The scope is EVERYWHERE, LOCAL (one data centre), EACH (a majority in every data centre), or NEAR (a majority of all
+        that includes one in this data centre).
         """
         replicas = self.sets[number]
         if scope == EVERYWHERE or not self.spans_datacenters:
@@ -142,10 +143,18 @@ class Topology:
         if scoped is None:
             if scope == LOCAL:
                 scoped = self.part(replicas, self._local_datacenter(replicas.serving or replicas.owners))
+            elif scope == NEAR:
+                near = self.part(replicas, self.datacenter)
+                is_needed = near.serving and near.distant and not replicas.removed
+                scoped = msgspec.structs.replace(replicas, near=near) if is_needed else replicas
             else:
                 scoped = msgspec.structs.replace(replicas, parts=tuple(self._parts(replicas)))
             self._scopes[number, scope] = scoped
         return scoped
+
+    def needs_near_leaseholder(self, slot: int, scope: int) -> bool:
+        """Returns whether a step of this node's client needs a majority here, besides owners in other data centres."""
+        return scope == EACH or self.in_scope(self.owner_set[slot], scope).near is not None
 
     def reachable(self, number: int, scope: int, is_up: Callable[[NodeId], bool]) -> Replicas:
         """Returns the replicas `sets[number]`, with votes only for the nodes that count for a sloppy quorum (R10).

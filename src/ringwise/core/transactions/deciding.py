@@ -9,7 +9,7 @@ from __future__ import annotations
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.chosen import Change, Writer
 from ringwise.core.consensus.rounds import Round
-from ringwise.core.consistency import EVERYWHERE
+from ringwise.core.consistency import EACH, EVERYWHERE
 from ringwise.core.errors import WHOLE_OR_NOT, UnknownOutcome
 from ringwise.core.fibers import Future
 from ringwise.core.operations.decision import decide
@@ -31,7 +31,7 @@ def can_decide(tools: Tools, voting: ParticipantVoting, slot: int) -> bool:
     topology = tools.shared.topology
     replicas = topology.in_scope(topology.owner_set[slot], voting.level.read_scope)
     is_plain = len(replicas.owners) <= 3 and not (replicas.special or replicas.removed)
-    return is_plain and tools.shared.peers.me in replicas.serving and voting.level.read_scope == EVERYWHERE
+    return is_plain and tools.shared.peers.me in replicas.serving and voting.level.read_scope != EACH
 
 
 class Decision:

@@ -9,7 +9,7 @@ from functools import cached_property
 from itertools import chain, islice
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.consistency import EACH, MAJORITY, Level
+from ringwise.core.consistency import MAJORITY, Level
 from ringwise.core.errors import QuorumNotReached
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId
@@ -51,13 +51,14 @@ class Leaseholders:
         last is the owner that has most of the named keys. A bucket with keyspace notifications always uses the first healthy
         owner instead (R13).
 
-        If the consistency level needs a quorum in each data centre, only owners in this data centre are candidates. Such an
+        If the consistency level needs a majority in this data centre, only its owners are candidates. Such an
         owner asks a majority in this data centre, so later updates at local levels find the transaction's changes (R12).
         """
         topology = self._topology
         me = self._peers.me
         avoided = self._avoided
-        possible = topology.local[slot] if self._level.read_scope == EACH else topology.serving[slot]
+        is_near = topology.spans_datacenters and topology.needs_near_leaseholder(slot, self._level.read_scope)
+        possible = topology.local[slot] if is_near else topology.serving[slot]
         if me in possible and not (self._has_events or me in avoided):
             return me
         if not (owners := [*filter(self._peers.is_up, possible)]):

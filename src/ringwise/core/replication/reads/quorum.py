@@ -229,8 +229,8 @@ class ReadQuorum(NodeProtocol):
         chosen: dict[tuple[NodeId, bool], list[int]] = {}
         hopeless: list[int] = []
         for replicas, asked, answers, positions in _alike(batch):
-            # R10: with parts, any of the owners may be the one that its data centre needs.
-            missing = len(replicas.owners) if replicas.parts else batch.need - answers + extra
+            # R10: any of the owners may be the one that its data centre needs.
+            missing = len(replicas.owners) if replicas.by_datacenter else batch.need - answers + extra
             nodes = self._candidates(batch, replicas, asked)[:missing] if missing > 0 else []
             if answers + len(nodes) < batch.need:
                 hopeless += positions

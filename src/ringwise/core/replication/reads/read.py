@@ -158,7 +158,8 @@ class ReadCoordinator(NodeProtocol):
             sink.failed(index, NotHere())
             return
         else:
-            record = self._remote_collections.get(row_key, b"") if about is None and not batch.replicas.parts else b""
+            may_reuse = about is None and not batch.replicas.by_datacenter
+            record = self._remote_collections.get(row_key, b"") if may_reuse else b""
         if row_key in self.open_keys and batch.join(row_key, record, about, sink, index, raw):
             return
         self.open_keys.add(row_key)
@@ -212,7 +213,7 @@ class ReadCoordinator(NodeProtocol):
         owner_set = self._owner_set[slot]
         owner = self._forwarding.recent_coordinator(slot, batch.need)
         replicas = self._topology.in_scope(owner_set, level.read_scope)
-        if owner not in replicas.serving or replicas.parts:
+        if owner not in replicas.serving or replicas.by_datacenter:
             return batch
         need = max(batch.need, 1 + batch.owned)
         best = sorted(
