@@ -3,7 +3,7 @@
 import pytest
 
 from ringwise.sim.checks.last_write import check_last_write
-from ringwise.sim.history import Operation
+from ringwise.sim.history import Operation, Partition
 
 REPLIES = {
     "": 1,
@@ -19,15 +19,16 @@ REPLIES = {
 }
 
 
-def violations(kind, commands, shown, **options):
+def violations(kind, commands, shown, levels=(), **options):
     """Commands begin 100 ms apart. One with `&` lasts until after the others; `>` names a reply other than success.
     One with `@` goes to another node."""
     operations = []
     for number, command in enumerate([*commands.split("; "), "READ"]):
         words, _, reply = command.removesuffix(" &").removesuffix(" @").partition(" > ")
         call = tuple(words.encode().split())
+        level = levels[number] if number < len(levels) else "default"
         operation = Operation(
-            number, 0, "n2" if "@" in command else "n1", kind, b"k", "default", 0, 0, 100 * number, call=call
+            number, 0, "n2" if "@" in command else "n1", kind, b"k", level, 0, 0, 100 * number, call=call
         )
         operation.end(100 * number + (999 if "&" in command else 10), shown if words == "READ" else REPLIES[reply])
         operations.append(operation)
@@ -105,6 +106,16 @@ def test_only_an_update_may_lose_to_an_earlier_write_and_only_right_after_a_faul
 def test_writes_closer_than_the_skew_are_concurrent():
     assert violations("string", "SET a; SET b", b"a", skew_ms=95) == []
     assert violations("string", "SET a; SET b", b"a", skew_ms=85) == ["last"]
+
+
+def test_only_a_late_write_is_evicted_without_its_linearizable_key():
+    def lacks_second(levels, *partitions):
+        return violations("set", "SADD a; SADD b", [b"a"], levels, cache=True, partitions=partitions)
+
+    cut = Partition(["n1"], 50, 150)
+    assert lacks_second(["linearizable"], cut) == []
+    assert lacks_second(["linearizable"]) == lacks_second([], cut) == ["partial"]
+    assert lacks_second(["linearizable"] * 2, cut) == ["partial"]
 
 
 def test_a_key_of_a_cache_may_be_absent_but_not_old_or_partial():

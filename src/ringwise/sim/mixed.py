@@ -255,7 +255,7 @@ class MixedSimulation(Simulation):
                 is_evictable = may_evict and key.startswith(b"memory")
                 is_agreed = self._is_agreed(key)
                 for violation in check_last_write(
-                    by_key[key], reading, self._skew_ms, is_evictable, is_agreed, faults_ms
+                    by_key[key], reading, self._skew_ms, is_evictable, is_agreed, faults_ms, self.history.partitions
                 ):
                     violations.setdefault(key, violation)
         return list(violations.values())

@@ -26,6 +26,8 @@ What this check, and that of races (serial_order.py), let pass:
   value that these replace, so it is concurrent with them, and counts as earlier whatever the clocks say (V9).
 * A key of a `memory` bucket may be absent, or lack all writes before some moment, but only if the bucket is full or has its log
   off, if hints are dropped, or after a restore. Reason: it may have been evicted, and begun anew (S7).
+* A linearizable key of such a bucket may lack a write at another level that has ended in a partition. Reason: a side that knew
+  nothing of the key may have evicted all copies of that write, while the key itself is never evicted (S7).
 * A write that ends after a backup has begun may be in it or not. Reason: the snapshots are made one after another (S8).
 * Under faults, the updates that race on a key outside a group all replace its value, or all count, or all pop. Reason: the
   write of a late update merges (R11), and a value would replace increments that it has not seen.
@@ -49,7 +51,7 @@ from itertools import permutations
 from math import inf
 from typing import Any
 
-from ringwise.sim.history import Operation, Violation
+from ringwise.sim.history import Operation, Partition, Violation
 
 VALUE = b"the value"
 PRESENT = b"present"
@@ -78,6 +80,7 @@ def check_last_write(
     cache: bool = False,
     is_agreed: bool = True,
     faults_ms: Sequence[float] = (),
+    partitions: Sequence[Partition] = (),
 ) -> Iterator[Violation]:
     """Yields a violation if the final read of a key does not show the last acknowledged write of each of its parts.
 
@@ -137,10 +140,20 @@ def check_last_write(
             return
     for part, lost in ((part, effect) for part, last in evicted for effect in last if effect.replaces):
         earlier = [one for one in kept if one.operation is lost.operation or is_before(one, lost)]
-        if earlier and not is_popped(part):
+        if earlier and not _may_be_late(lost, earlier, partitions) and not is_popped(part):
             text = f"it shows {earlier[0].operation} without all of {lost.operation}"
             yield Violation("partial", reading.key, text, (*_operations([earlier[0], lost]), reading))
             return
+
+
+def _may_be_late(write: Effect, earlier: Sequence[Effect], partitions: Sequence[Partition]) -> bool:
+    """Returns whether a write may have been made without knowing that an earlier one had made the key linearizable (V10)."""
+
+    def is_linearizable(effect: Effect) -> bool:
+        return effect.operation is not None and effect.operation.level == "linearizable"
+
+    is_cut_off = any(each.began_ms < write.ended_ms < each.ended_ms for each in partitions)
+    return is_cut_off and not is_linearizable(write) and any(map(is_linearizable, earlier))
 
 
 def may_have_written(operation: Operation) -> bool:
