@@ -77,7 +77,7 @@ DIFFERENCES = (
     Difference(LIMITS, (b"SET", b"", b"1"), b"-ERR the key is empty", sent=False),
     Difference(LIMITS, (b"GET", LONG_KEY), b"-ERR the key has 16385 bytes, the limit is 16384"),
     Difference(LIMITS, (b"SET", b"a", LONG_VALUE), b"-ERR the value has 16777217 bytes, the limit is 16777216", sent=False),
-    Difference(LIMITS, (b"SETRANGE", b"absent", b"16777216", b"x"), b"-ERR the value has 16777217 bytes", sent=False),
+    Difference(LIMITS, (b"SETRANGE", b"absent", b"16777216", b"x"), b"-ERR string exceeds maximum allowed size", sent=False),
     Difference("decimal sums are exact", (b"INCRBYFLOAT", b"big", b"123456789012345678901.5"), b"$", b"$"),
     Difference("settings belong to the start", (b"CONFIG", b"SET", b"port", b"1"), b"-ERR CONFIG SET failed", sent=False),
     Difference("nothing is kept", (b"CONFIG", b"REWRITE"), b"-ERR CONFIG REWRITE is not served", b"-ERR"),

@@ -303,6 +303,13 @@ class ValueTooLong(OverLimit):
         super().__init__(f"the value has {size_bytes} bytes, the limit is {limit_bytes}; split it over several keys")
 
 
+class StringTooLong(OverLimit):
+    """A string would grow beyond the limit of values. The text begins with the words of Redis."""
+
+    def __init__(self, size_bytes: int, limit_bytes: int) -> None:
+        super().__init__(f"string exceeds maximum allowed size: {ValueTooLong(size_bytes, limit_bytes)}")
+
+
 class SiblingsTooLarge(OverLimit):
     def __init__(self, size_bytes: int, limit_bytes: int) -> None:
         super().__init__(

@@ -93,6 +93,20 @@ def test_a_script_has_the_rights_of_its_user_on_any_node(site, keys, call):
     assert site.open(user="web")(f"EVAL {quote('return redis.call(ARGV[1], KEYS[1])')} 2 {keys} incr") == 1
 
 
+@pytest.mark.parametrize("keys", ["0", "1 a", "2 a b"])
+def test_a_script_asks_for_the_rights_of_its_user_and_runs_nothing(site, keys):
+    site.add_user("web", "~*a ~*b +@all -del")
+    ask = site.open(user="web")
+
+    def check(call):
+        return ask(f"EVAL {quote(f'return redis.acl_check_cmd({call})')} {keys}")
+
+    assert [check(each) for each in ("'set', 'a', 1", "'del', 'a'", "'get', 'secret'")] == [1, None, None]
+    assert check("'unknown'").startswith("-ERR Invalid command passed to redis.acl_check_cmd()")
+    assert check("'get'").startswith("-ERR Wrong number of args")
+    assert ask("GET a") is None
+
+
 def test_a_transaction_with_a_denied_command_runs_no_part(site):
     site.add_user("web", "~a ~b +@all")
     web = site.open(site.nodes[1], "web")

@@ -59,7 +59,7 @@ def test_the_largest_value_under_the_longest_key_passes_a_node_without_a_copy(se
     assert call("EXEC") == b"*2\r\n+OK\r\n:16777216\r\n"
     assert call("RENAME", KEY, "{k}") == b"+OK\r\n"
     assert call("GETRANGE", "{k}", "-2", "-1") == bulk(b"v!")
-    assert call("APPEND", "{k}", "!").startswith(b"-ERR the value has 16777217 bytes, the limit is 16777216")
+    assert call("APPEND", "{k}", "!").startswith(b"-ERR string exceeds maximum allowed size: the value has 16777217")
 
 
 def test_the_options_lower_the_limits():

@@ -17,7 +17,7 @@ OVER_A_LIMIT = {
     "the hash would": f"HSET {{k}}x f {JOB * 9}",
     "the stream would": f"XADD {{k}}x * f {JOB * 8}",
     "the key has": f"SET {{k}}{JOB} v",
-    "the value has": "SETRANGE {k}x 100000 v",
+    "string exceeds maximum allowed size": "SETRANGE {k}x 100000 v",
     "a channel has": f"PUBLISH {JOB * 20} m",
 }
 

@@ -61,6 +61,14 @@ def test_an_update_sent_before_the_batch_is_done_before_it() -> None:
     assert connection.finish() == b":1\r\n+OK\r\n+QUEUED\r\n*1\r\n:2\r\n"
 
 
+@pytest.mark.parametrize("name", ["SAVE", "shutdown"])
+def test_what_redis_forbids_in_a_transaction_discards_it(name) -> None:
+    connection = Connection(FakeNode())
+    connection.run("MULTI")
+    assert connection.run(name) == b"-ERR Command not allowed inside a transaction\r\n"
+    assert connection.run("EXEC").startswith(b"-EXECABORT")
+
+
 def test_what_changes_the_connection_cannot_be_part_of_a_batch() -> None:
     connection = Connection(FakeNode())
     connection.run("MULTI")

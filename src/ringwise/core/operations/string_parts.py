@@ -26,7 +26,7 @@ from ringwise.core.data.strings.large_string import LargeString, as_large
 from ringwise.core.data.strings.pages import Edit, Pages
 from ringwise.core.data.types.counter import EXPIRY, VisibleValue, is_value
 from ringwise.core.data.types.hyperloglog import ESTIMATE
-from ringwise.core.errors import ValueTooLong, WrongType
+from ringwise.core.errors import StringTooLong, WrongType
 from ringwise.core.operations.working_copy import WorkingCopy
 
 Text: TypeAlias = bytes | memoryview | Pages  # it has a length, and slices
@@ -72,7 +72,7 @@ def set_range(working_copy: WorkingCopy, offset: int, part: bytes, bytes_max: in
     if not part:
         return len(text_of(working_copy.record, working_copy.wall_ms) or b"")
     if offset + len(part) > bytes_max:
-        raise ValueTooLong(offset + len(part), bytes_max)
+        raise StringTooLong(offset + len(part), bytes_max)
     return edit(working_copy, *old_string(working_copy), [(offset, part)], bytes_max)
 
 
@@ -96,14 +96,14 @@ def edit(
     working_copy: WorkingCopy, old: Sibling | Write, text: bytes | Pages, edits: list[Edit], bytes_max: int
 ) -> int:
     """Overwrites parts of a string, writes the result as a new version, and returns the new length. Each of the `edits` is an
-    offset and the bytes to put there. `old` and `text` are the results of `old_string`. Raises ValueTooLong if the length
+    offset and the bytes to put there. `old` and `text` are the results of `old_string`. Raises StringTooLong if the length
     would exceed `bytes_max`.
     """
     # hot path
     record = working_copy.record
     size = max(len(text), *[offset + len(part) for offset, part in edits])
     if size > bytes_max:
-        raise ValueTooLong(size, bytes_max)
+        raise StringTooLong(size, bytes_max)
     may_be_paged = not record or record[FORM_AT] in (PLAIN, GENERAL, PAGED)
     if isinstance(text, bytes) and not (may_be_paged and size >= large_string.PAGED_FROM_BYTES):
         value = bytearray(text.ljust(size, b"\0"))

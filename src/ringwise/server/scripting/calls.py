@@ -22,6 +22,8 @@ UNKNOWN = error("ERR Unknown Redis command called from script")
 WRONG_ARITY = error("ERR Wrong number of args calling Redis command from script")
 NOT_ALLOWED = error("ERR This Redis command is not allowed from script")
 READ_ONLY = error("ERR Write commands are not allowed from read-only scripts.")
+NOT_A_COMMAND = error("ERR Invalid command passed to redis.acl_check_cmd()")
+ONLY_RIGHTS = 0  # In the place of a protocol version, it asks whether the user may run the command, which does not run.
 PENDING_BYTES_MIN = 4096  # smaller changes are not worth a check of Lua's memory
 
 
@@ -50,6 +52,8 @@ class ScriptCalls:
         # hot path
         view = self._view
         command = view.table.find(line[0])
+        if protocol == ONLY_RIGHTS:
+            return self._is_allowed(command, line)
         if command is None:
             return error(unknown_command(line)) if line[0].lower().decode("latin-1") in NEVER else UNKNOWN
         if not command.accepts(len(line)) or (command.subcommands and not _fits_subcommand(command, line)):
@@ -73,6 +77,13 @@ class ScriptCalls:
         if view.pending_bytes > PENDING_BYTES_MIN:
             self._hold(view.pending_bytes)
         return reply
+
+    def _is_allowed(self, command: Command | None, line: Request) -> bytes:
+        if command is None:
+            return NOT_A_COMMAND
+        if not command.accepts(len(line)):
+            return WRONG_ARITY
+        return encode(int(self._rights is None or not self._denial(self._rights, line)), 2)
 
     def _denial(self, rights: Rights, line: Request) -> bytes:
         """Returns the encoded error if the user's rights forbid a command line, and otherwise b""."""

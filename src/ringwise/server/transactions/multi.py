@@ -47,8 +47,10 @@ def queue_up(
 
 def _check(client: Client, table: CommandTable, arguments: Request) -> None:
     """Raises a Failure if a command cannot be queued in a MULTI: the command or its subcommand is unknown, has a wrong number
-    of arguments, or is HELLO. It also checks the command inside RW.AT.
+    of arguments, or is HELLO, SAVE or SHUTDOWN. It also checks the command inside RW.AT.
     """
+    if arguments[0].lower() in (b"save", b"shutdown"):
+        raise CommandError("ERR Command not allowed inside a transaction")
     command = table.find(arguments[0])
     if command is None or not command.accepts(len(arguments)):
         raise misfit(client, command, arguments)

@@ -6,6 +6,7 @@ local command, limit_memory, SLICE = host.command, host.limit_memory, host.SLICE
 local byte, find, format, sub, select, type, unpack = string.byte, string.find, string.format, string.sub, select, type, unpack
 
 local ERROR = byte("-")
+local ONLY_RIGHTS = 0 -- as in calls.py
 local protocol = 2
 local module = { is_loading = false } -- a library (functions.lua)
 local redis = {
@@ -18,8 +19,8 @@ local function fail(text)
   error({ err = "ERR " .. text })
 end
 
--- Returns the encoded reply. HOT
-local function run(...)
+-- Returns the reply, encoded in this version of the protocol. HOT
+local function run(version, ...)
   local line, count, bytes = { ... }, select("#", ...), 0
   if module.is_loading then fail("the code of a library can run commands only in its functions") end
   if count == 0 then return "-ERR Please specify at least one argument for this redis lib call\r\n" end
@@ -42,20 +43,26 @@ local function run(...)
     host.take(unpack(line, first, first + SLICE - 1))
     first = first + SLICE
   end
-  local reply = command(protocol, unpack(line, first, count))
+  local reply = command(version, unpack(line, first, count))
   limit_memory()
   return reply or guard.stop("command")
 end
 
 function redis.call(...)
-  local reply = run(...)
+  local reply = run(protocol, ...)
   local value = decode(reply, 1)
   if byte(reply) == ERROR then error(value) end
   return value
 end
 
 function redis.pcall(...)
-  return (decode(run(...), 1))
+  return (decode(run(protocol, ...), 1))
+end
+
+function redis.acl_check_cmd(...)
+  local reply = run(ONLY_RIGHTS, ...)
+  if byte(reply) == ERROR then error((decode(reply, 1))) end
+  return reply == ":1\r\n"
 end
 
 function redis.sha1hex(...)
