@@ -12,6 +12,7 @@ from ringwise.core.consensus.write_barrier import WriteBarriers
 from ringwise.core.replication.reads.read_repair import ReadRepair
 
 SCRIPT = "EVAL " + quote("return redis.call('APPEND', KEYS[1], ARGV[1])") + " 1"
+MANY = " ".join(map(str, range(600)))
 STRING = "SET KEY first,", "GET KEY"
 # The first write, a read, the update of the late leaseholder, and that of the next one.
 RACES = {
@@ -114,3 +115,25 @@ def test_without_a_majority_it_is_refused_unless_availability_is_chosen(race):
     assert played(scene, f"a> {update}", "tick 3000") == ["a< -NOQUORUM"]
     assert scene.command("a>", update) == ["a< -NOQUORUM"]
     assert scene.command("a>", "RW.AT local_quorum", update) == ["a< " + replies(first, update)[1]]
+
+
+@pytest.mark.parametrize("level", ["quorum", "strong"])
+@pytest.mark.parametrize(
+    ("first", "step", "read"),
+    [
+        (f"RPUSH {{k}}a {MANY}", "LPOP {k}a", "LLEN {k}a"),
+        (f"ZADD {{k}}a {MANY}", "ZPOPMIN {k}a", "ZCARD {k}a"),
+        (f"SET {{k}}a {'x' * 100_000}", "APPEND {k}a y", "STRLEN {k}a"),
+        ("SET {k}a x", "APPEND {k}a y", "GET {k}a"),
+    ],
+    ids=["large list", "large sorted set", "large string", "string"],
+)
+def test_a_step_that_its_finisher_has_stored_already_reaches_a_majority_before_it_is_settled(level, first, step, read):
+    scene = Scene(3, FAST)
+    played(scene, f"a> {first}", "tick 100", "cut c", "tick 3000")
+    scene.command("stall", "a>b", "AcceptStep")
+    played(scene, f"a> {step}")
+    only_b_stores = "hold b>a", "deliver a>b", "cut a", "heal bc>bc"
+    for line in (*only_b_stores, f"b> RW.AT {level} APPEND {{k}}b x", "tick 3000"):
+        scene.command(*line.split())
+    assert scene.command("c>", "RW.AT", "one", *read.split())[-1] == f"c< {replies(first, step, read)[-1]}"

@@ -158,7 +158,10 @@ class WriteSet:
         for key, after in afters:
             is_changed = after is not key.record
             # R2: W owners need all that the replies rest on. A write has only the changes of a large record.
-            if (not is_changed or type(key.record) is not bytes) and key.record and keys.is_on_too_few(key):
+            is_large = type(key.record) is not bytes
+            # A read of a large record shows only what this node lacks. So it does not tell who has the pending changes.
+            is_in_doubt = is_large and bool(reads.pending)
+            if (not is_changed or is_large) and key.record and (is_in_doubt or keys.is_on_too_few(key)):
                 reads.expect(1)
                 keys.writes.confirm(key.key, after, key.level, key, 0, key.bucket)
             if is_changed and key.key == queue.key:
