@@ -3,7 +3,7 @@ anything is sent."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import groupby
 
 from ringwise.core import turn_end
@@ -37,7 +37,7 @@ class Journal:
         self._votes: list[Row] = []  # the last of these with votes
         self.first: list[Row] = []  # one chunk, which the log has as a whole or not at all
         # A batch of writes is encoded once, for the log and for its frames. So it stages its rows, and logs them when it closes.
-        self.stage_value = store.put  # nobody waits for a plain value
+        self.stage_value = store.put  # `note_stored` follows for the whole batch
         # Row keys that blocked commands wait for (core/updates/waiters.py).
         self.watched: Collection[bytes] = ()
         self.changed: dict[bytes, None] = {}  # those of them that were stored
@@ -56,6 +56,11 @@ class Journal:
         if row_key in self.watched:
             self.changed[row_key] = None
             self.turn.asked |= turn_end.WAITERS
+
+    def note_stored(self, row_keys: Iterable[bytes]) -> None:
+        """Notes which of these stored keys are awaited. Even a plain value matters, because it may replace a stream."""
+        self.changed.update(dict.fromkeys(filter(self.watched.__contains__, row_keys)))
+        self.turn.asked |= turn_end.WAITERS
 
     def store(
         self, slot: int, row_key: bytes, base: bytes | None, record: bytes, *, first: bool = False, chunk: bytes = b""
@@ -128,8 +133,7 @@ class Journal:
         else:
             others = self._store.replace_many(chunk.slots, chunk.row_keys, chunk.bases, chunk.records)
         if self.watched:
-            self.changed.update(dict.fromkeys(filter(self.watched.__contains__, chunk.row_keys)))
-            self.turn.asked |= turn_end.WAITERS
+            self.note_stored(chunk.row_keys)
         if not others:
             self.entries.append(encoded)
             self.turn.asked |= turn_end.LOG

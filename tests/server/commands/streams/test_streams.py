@@ -234,6 +234,14 @@ def test_other_changes_end_the_wait_of_a_consumer(change, reply):
     assert str(cluster.finish([client])[0].reply).startswith(reply)
 
 
+def test_a_set_ends_the_wait_of_a_consumer_at_a_lone_node():
+    cluster = Racing(1)
+    cluster.client()("XADD k 1 f v; XGROUP CREATE k g $")
+    client = blocked(cluster, cluster.nodes[0], "XREADGROUP GROUP g c BLOCK 0 STREAMS k >")
+    cluster.client()("SET k v")
+    assert cluster.finish([client])[0].reply.startswith("-WRONGTYPE")
+
+
 @pytest.mark.parametrize("tag", ["", "{k}"])
 @pytest.mark.parametrize("line", ["XREAD BLOCK 50 STREAMS {} 0 0", "XREADGROUP GROUP g c BLOCK 50 STREAMS {} > >"])
 @pytest.mark.parametrize("is_queued", [False, True])

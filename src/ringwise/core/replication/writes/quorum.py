@@ -118,6 +118,8 @@ class WriteQuorum(NodeProtocol):
             batch.state = AWAITS_LOG
             if not batch.in_pages:
                 self._journal.log_staged(batch.chunk)
+            if batch.blind and self._journal.watched:
+                self._journal.note_stored(batch.row_keys)
             (self.unsynced if batch.is_synced else self.unlogged).append(batch)
             self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
         if self._pending_groups and batch.blind and not batch.sloppy:
