@@ -53,7 +53,7 @@ KEYS = 10_000
 REQUESTS = 99_991  # prime, so that each connection comes round to all
 VALUE = b"x" * 100
 RAMP_SECONDS = 6
-CROWD, WAVES = 300, 8
+CROWD, WAVES = 900, 8
 LARGE = b"x" * 8_000  # not so large that the node stops reading its sender
 
 
