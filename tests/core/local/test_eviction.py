@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from functools import partial
 from itertools import permutations
 
 import pytest
@@ -11,6 +12,7 @@ from tests.core.nodes import Heard
 from tests.core.rebalancing.moves import FORGETFUL, KEY, NEW, OLD, SLOT
 from tests.core.replacing import FAST
 
+from ringwise.core.cluster.bucket_rules import Settings, change
 from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, ONE, QUORUM, STRONG
 from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.merging import register, versions
@@ -192,6 +194,30 @@ def test_repair_evicts_an_old_copy_if_the_hint_is_lost_and_the_write_evicted():
     c.repair.begin()
     cache.until(lambda: not c.repair.running)
     assert not cache.holders()
+
+
+def lower_copies(cache):
+    lower = partial(change, label="0", settings=Settings(n=2))
+    cache.nodes[0].change_buckets(lower, lambda _: None)
+    cache.until(lambda: all(len(node.topology.owners[SLOT]) == 2 and not cache.is_moving(node) for node in cache.nodes))
+
+
+@pytest.mark.parametrize("stale", range(3))
+def test_an_old_copy_does_not_become_half_of_fewer_copies(stale):
+    cache = Cache(3)
+    owner = cache.owners[stale]
+    miss_a_write(cache, owner)
+    cache.evict(*(each for each in cache.owners if each is not owner))
+    lower_copies(cache)
+    cache.until(lambda: not cache.holders())
+    assert OLD not in cache.read(owner)
+
+
+def test_a_cache_that_has_evicted_nothing_keeps_its_keys_with_fewer_copies():
+    cache = Cache(3)
+    cache.set(cache.owners[0], NEW)
+    lower_copies(cache)
+    assert NEW in cache.read(cache.nodes[0])
 
 
 @pytest.mark.found_a_bug  # seed 10800044 of --mixed

@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain, product
 from math import inf
 
 from ringwise.core import turn_end
@@ -56,15 +57,37 @@ class Eviction(NodeProtocol):
         # This covers what was evicted before the start, or by earlier owners. With the log off, the clock has lost those stamps.
         self._unknown_upto = max(self._clock.last, stamp_at(started_ms))
         self._stale: deque[_StaleSlot] = deque()
+        self._owner_counts: dict[int, int] = {}  # by slot of a `memory` bucket
         self.compared: set[NodeId] = set()  # peers whose copies repair has compared since a write could be missed (R5)
         self._timer = self._timers.add(self._evict_stale)
         self.apply_rules(())
+        self._follow_owner_counts()
         self._turn.on(turn_end.EVICTION, self.end_turn)
 
     def apply_topology(self, change: TopologyChange) -> None:
         if change.moved:
             self._unknown_upto = self._clock.last
             self.doubt()
+            for (
+                link
+            ) in self._peers.links.values():  # If slots get fewer owners, these need the marks before the move ends.
+                self._marks.tell(link)
+        self._follow_owner_counts()
+
+    def _follow_owner_counts(self) -> None:
+        """Evicts the slots that have got fewer owners, in the buckets that have evicted anything. The owners that lack a stale
+        copy may no longer be a majority there, so repair would keep that copy.
+        """
+        caches = [bucket for bucket in self._buckets if bucket.evicts]
+        before = self._owner_counts
+        slots = chain.from_iterable({bucket.slots for bucket in caches})
+        topology = self._topology
+        of_set = [len(each.owners) + each.gives_up for each in topology.sets]
+        counts = self._owner_counts = {slot: of_set[topology.owner_set[slot]] for slot in slots}
+        shrunk = [slot for slot, count in counts.items() if count < before.get(slot, 0)]
+        for bucket, slot in product(caches, shrunk):
+            if slot in bucket.slots and self._marks.upto(bucket.prefix) and topology.stores(self._peers.me, slot):
+                self.evict_slot(bucket.prefix, slot, lambda: None)
 
     def doubt(self) -> None:
         """Makes anti-entropy compare the `memory` buckets with all peers again, by forgetting which peers it has compared
