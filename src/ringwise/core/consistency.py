@@ -31,7 +31,7 @@ from ringwise.core.errors import ImpossibleLevel, UnknownLevel
 MAJORITY = 0
 ALL_OWNERS = -1
 # The scopes of a level: all owners together, those of one data centre, or each data centre by itself. NEAR is all owners
-# together, among which there must be a majority of this data centre.
+# together, with enough of this data centre among them to meet each of its majorities.
 EVERYWHERE, LOCAL, EACH, NEAR = range(4)
 
 _COUNT = rb"((?:local_)?(?:one|quorum|strong)|each_quorum|all|[1-9][0-9]?)"

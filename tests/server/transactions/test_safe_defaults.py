@@ -207,6 +207,14 @@ def test_a_step_at_the_default_level_needs_a_majority_of_its_own_data_centre_too
     assert not is_refused(cluster.ask(cluster.us, line))
 
 
+@pytest.mark.timeout(30)
+@pytest.mark.parametrize("line", ["APPEND k x", "EVAL return(redis.call('INCR',KEYS[1])) 1 {k}n", "MSET k 1 other 2"])
+def test_a_step_is_refused_if_most_disks_of_its_data_centre_have_failed(line):
+    cluster = TwoSites()
+    cluster.do("tick 3000", *(f"disk {name} failed" for name in cluster.sites["eu"][1:]))
+    assert is_refused(cluster.ask(cluster.eu, line))
+
+
 @pytest.mark.parametrize("line", ["APPEND k x", "MSET k x other x"])
 def test_a_step_at_the_default_level_goes_on_without_one_owner_in_each_data_centre(line):
     cluster = TwoSites()

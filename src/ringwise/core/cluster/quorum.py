@@ -38,7 +38,9 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
     datacenter: str | None = None  # if all of the above are only the nodes of this data centre
     distant: PreferenceList = ()  # then the nodes in other data centres: they get the writes, and have no vote
     parts: tuple[Replicas, ...] = ()  # the replicas in each data centre, if each needs a majority of its own
-    near: Replicas | None = None  # the replicas in this data centre, if a majority of all must include theirs
+    near: Replicas | None = (
+        None  # the replicas in this data centre, if a majority of all must meet each of their majorities
+    )
     removed: PreferenceList = ()  # owners that are gone, while the survivors of a data centre share their records (T7)
     writers: PreferenceList = ()  # all that get the writes
     _voters: frozenset[NodeId] = frozenset()  # the nodes that have a vote of their own
@@ -119,7 +121,8 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
                 votes = len(self._voters.intersection(nodes)) + (self.partner in nodes and self.extra in nodes)
             if (near := self.near) is None:
                 return votes
-            lacking = near.needed(MAJORITY) - near.votes(set(filter(near.has_vote, nodes)), reading)
+            to_meet_each_majority = len(near.owners) - near.needed(MAJORITY) + 1
+            lacking = to_meet_each_majority - near.votes(set(filter(near.has_vote, nodes)), reading)
             return min(votes, self.needed(MAJORITY) - lacking) if lacking > 0 else votes
         votes = 0
         for part in self.parts:

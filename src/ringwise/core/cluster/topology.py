@@ -134,7 +134,7 @@ class Topology:
         """Returns the replicas `sets[number]`, with votes only for the nodes that count in a consistency level's scope (R10).
 
         The scope is EVERYWHERE, LOCAL (one data centre), EACH (a majority in every data centre), or NEAR (a majority of all
-        that includes one in this data centre).
+        that meets each majority in this data centre).
         """
         replicas = self.sets[number]
         if scope == EVERYWHERE or not self.spans_datacenters:

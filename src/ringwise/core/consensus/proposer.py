@@ -307,7 +307,8 @@ class Proposer:
         elif asked and row_keys == [asked.row_key] and self._keys.is_promised(lease, asked, compared[0].record):
             promise = agreement.prepare(row_keys, checksums, False, promised_by=asked.peer)
         else:
-            promise = agreement.prepare(row_keys, checksums, not writes)
+            # To end a step of the other lane takes an accept, so an owner that cannot log its vote must not count.
+            promise = agreement.prepare(row_keys, checksums, not (writes or reads.ends_other_lane))
         reads.note_compared(compared, promise.unread)
         if promise.pending and promise.pending != self._found:
             self._found = promise.pending
