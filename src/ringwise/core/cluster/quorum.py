@@ -38,9 +38,7 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
     datacenter: str | None = None  # if all of the above are only the nodes of this data centre
     distant: PreferenceList = ()  # then the nodes in other data centres: they get the writes, and have no vote
     parts: tuple[Replicas, ...] = ()  # the replicas in each data centre, if each needs a majority of its own
-    near: Replicas | None = (
-        None  # the replicas in this data centre, if a majority of all must meet each of their majorities
-    )
+    near: Replicas | None = None  # the replicas in this data centre, if a quorum must meet each of their majorities
     removed: PreferenceList = ()  # owners that are gone, while the survivors of a data centre share their records (T7)
     writers: PreferenceList = ()  # all that get the writes
     _voters: frozenset[NodeId] = frozenset()  # the nodes that have a vote of their own

@@ -68,9 +68,8 @@ class Eviction(NodeProtocol):
         if change.moved:
             self._unknown_upto = self._clock.last
             self.doubt()
-            for (
-                link
-            ) in self._peers.links.values():  # If slots get fewer owners, these need the marks before the move ends.
+            # If slots get fewer owners, these need the marks before the move ends.
+            for link in self._peers.links.values():
                 self._marks.tell(link)
         self._follow_owner_counts()
 
