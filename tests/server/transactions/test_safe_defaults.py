@@ -5,7 +5,7 @@ from itertools import count
 import pytest
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
-from tests.server.racing import Client, Racing, says
+from tests.server.racing import Client, Connection, Racing, encoded, says
 
 from ringwise.server.execute import used_groups
 from ringwise.server.transactions import one_step
@@ -371,6 +371,22 @@ def test_a_stored_value_wins_over_a_set_that_had_ended_on_the_smaller_side(line,
     cluster.split()
     assert cluster.ask("c", "SET k earlier") == "OK"
     assert after_an_earlier_set(cluster, f"RW.CONSISTENCY {level}; {line}") == "later"
+
+
+@pytest.mark.parametrize("line", BLIND)
+def test_key_events_do_not_make_a_blind_write_lose_to_an_earlier_set(line):
+    cluster = TwoSites()
+    cluster.ask(cluster.eu, "CONFIG SET notify-keyspace-events EA")
+    Connection(cluster.node(cluster.eu)).session.receive(encoded("SUBSCRIBE __keyevent@0__:set"))
+    cluster.ask(cluster.eu, "RW.AT all SET k first")
+    away = cluster.sites["us"][:2]
+    cluster.do("tick 3000", f"cut {away}", "tick 3000")
+    assert cluster.ask(away[0], "SET k earlier") == "OK"
+    cluster.do("tick 10")
+    reply = cluster.ask(cluster.eu, "RW.CONSISTENCY strong; " + line.replace("OTHER", "other"))
+    assert not str(reply).startswith("-")
+    cluster.mend()
+    assert cluster.ask(cluster.eu, "RW.AT all GET k") == "later"
 
 
 @pytest.mark.parametrize("line", BLIND)

@@ -158,7 +158,7 @@ def announce(announcement: Announcement, view: View, run: Callable[[], bytes]) -
     line = view.arguments
     wall_ms = view.wall_ms
     changes = [(key, KINDS[kind]) for key, kind in _changes_of(line) if can_be(view, key)]
-    records = {key: view.read(key) for key, _ in changes}
+    records = {key: view.peek(key) for key, _ in changes}
     looks = [kind.look(records[key], wall_ms, line) for key, kind in changes]
     for (key, _), before in zip(changes, looks, strict=True):
         if before is None:
@@ -169,7 +169,7 @@ def announce(announcement: Announcement, view: View, run: Callable[[], bytes]) -
     first = len(announcement.events)
     created: set[bytes] = set()
     for (key, kind), before in zip(changes, looks, strict=True) if reply[:1] != b"-" else ():
-        after = kind.look_after(records[key], view.read(key), wall_ms, line)
+        after = kind.look_after(records[key], view.peek(key), wall_ms, line)
         announcement.add(key, [each for each in kind.events(before, after) if each != NEW or key not in created])
         announcement.leaves(key, after, wall_ms)
         created.add(key)
@@ -190,13 +190,13 @@ def announce_operation[T](announcement: Announcement, view: View, key: bytes, na
     operation's result. It serves commands on several groups of keys (R17). `name` is the kind of change.
     """
     kind = KINDS[name]
-    record = view.read(key)
+    record = view.peek(key)
     if (before := kind.look(record, view.wall_ms)) is None:
         announcement.finds_absent(key, record)
     else:
         announcement.finds_present(key, record, view.wall_ms)
     result = run()
-    after = kind.look_after(record, view.read(key), view.wall_ms)
+    after = kind.look_after(record, view.peek(key), view.wall_ms)
     announcement.add(key, kind.events(before, after))
     announcement.leaves(key, after, view.wall_ms)
     return result

@@ -166,6 +166,12 @@ class GroupView(View):
             else record
         )
 
+    def peek(self, key: bytes) -> bytes:
+        record = self.read(key)
+        if can_be(self, key):
+            self.working_copies.open(key, False).uses -= 1
+        return record
+
     def fetch(self, keys: Sequence[bytes]) -> None:
         """Touches all these keys at once, so that a single read from the owners brings them all, however early the command
         ends.

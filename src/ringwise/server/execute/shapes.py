@@ -316,9 +316,8 @@ class PlanFunction(Function):
     stores: bool = False  # it reads its other keys, and then changes the first one
     copies: bool = False  # as a store does, it may make a large copy, during which other steps pass it (V11)
     crosses: bool = False  # on keys of different groups, it is a step across them (R17)
-    moves: bool = (
-        False  # like `crosses`, but where availability is chosen, it is several steps if its keys lack a majority
-    )
+    # Like `crosses`, but where availability is chosen, it is several steps if its keys lack a majority.
+    moves: bool = False
     sets_all: bool = False  # it gives each of its keys a value
     waits_for: Callable[..., Wait | None] | None = None  # it blocks while it finds nothing (R14)
 

@@ -91,6 +91,10 @@ class View(Struct, eq=False):
         """
         return self.records[key]
 
+    def peek(self, key: bytes) -> bytes:
+        """Is like `read`, for a key event. No reply depends on it, so a SET that follows still counts as blind (R11)."""
+        return self.read(key)
+
     def visible(self, key: bytes) -> Sibling | None:
         """Returns the version of the key that clients see, whatever its type, or None if the key is absent or has expired.
         For a large string, the version lacks the value.
