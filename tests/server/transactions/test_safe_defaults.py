@@ -129,6 +129,23 @@ def test_the_smaller_side_still_merges_reads_and_deletes(line, reply):
 
 
 @pytest.mark.parametrize(
+    ("first", "line", "reply"),
+    [
+        ("SADD k v", "SMOVE k k v", 1),
+        ("SET k v", "RENAME k k", "OK"),
+        ("SET k v", "RENAMENX k k", 0),
+        ("RPUSH k v", "LMOVE k k LEFT RIGHT", "v"),
+    ],
+)
+def test_a_move_of_a_key_to_itself_is_right_or_refused(first, line, reply):
+    cluster = Cluster()
+    cluster.split()
+    cluster.ask("a", first)
+    assert is_refused(cluster.ask("c", line))
+    assert cluster.ask("e", line) == reply
+
+
+@pytest.mark.parametrize(
     "choice",
     ["RW.CONSISTENCY one", "RW.CONSISTENCY local_quorum", "RW.BUCKET SET 0 CONDITIONS ordered"],
 )

@@ -362,7 +362,8 @@ class PlanFunction(Function):
         changes_several = self.moves or self.copies or self.sets_all or (self.stores and self.may_decide)
         if not changes_several or view.bucket.prefers_availability(view.call.level):
             return False
-        return len(keys_of(view.call)) > 1 and not self.apart_if(view, *values)
+        keys_min = 1 if self.moves else 2  # As a plain read, a move of a key to itself could be stale.
+        return len(keys_of(view.call)) >= keys_min and not self.apart_if(view, *values)
 
     def _as_transaction(self, view: PlanView) -> Value:
         if (keys := keys_of_step(view.call)) and (reply := self._as_one_step(view, keys, True)) is not None:
