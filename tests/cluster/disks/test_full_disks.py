@@ -8,7 +8,7 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
@@ -32,6 +32,14 @@ FAULTS = "log_failed", "flush_failed", "space_kept", "Traceback"
 BUSY = "TRYAGAIN", "NOQUORUM", "UNKNOWN", "TOOLATE", "CLUSTERDOWN"  # A loaded machine causes these.
 
 long = pytest.mark.long
+
+
+def is_purged(data: Path) -> bool:
+    """Only tables count, because RocksDB's own log of many compactions can have a mebibyte."""
+    with suppress(FileNotFoundError):  # A table that vanishes meanwhile shows that the purge goes on.
+        table_bytes = sum(each.stat().st_size for each in data.glob("engine/*.sst"))
+        return any(data.glob("flushed/*/*.note")) and table_bytes < MEBIBYTE
+    return False
 
 
 class Site:
@@ -330,7 +338,7 @@ def test_flushed_data_give_way_before_any_write_is_refused(site: Site) -> None:
     site.value_bytes, data = 100_000, site.nodes[0].data
     assert all(site.write_batch() for _ in range(140))
     site.ask("FLUSHDB")
-    until(lambda: any(data.glob("flushed/*/*.note")) and disk_bytes(data / "engine") < MEBIBYTE, "the purge")
+    until(lambda: is_purged(data), "the purge")
     (disk / "filler").write_bytes(bytes(shutil.disk_usage(disk).free - 6 * MEBIBYTE))
     until(lambda: site.ask("SET", "probe", "v") is not True or not any(data.glob("flushed/*")), "the erasure")
     assert all(site.write_batch() for _ in range(10)) and not any(data.glob("flushed/*"))
@@ -348,7 +356,7 @@ def test_an_undo_finishes_on_a_disk_without_room_for_both_the_flush_and_its_keys
     site.compact()
     site.ask("FLUSHDB")
     data = site.nodes[0].data
-    until(lambda: any(data.glob("flushed/*/*.note")) and disk_bytes(data / "engine") < MEBIBYTE, "the purge")
+    until(lambda: is_purged(data), "the purge")
     done = site.ringwise("undo", "--yes", *options)
     assert done.returncode == 0 and "goes on from a download" in done.stderr, done
     assert f"{len(site.kept):,} keys" in done.stdout
