@@ -358,7 +358,7 @@ class PlanFunction(Function):
             view.start(self._in_group, keys, values)
 
     def _is_transaction(self, view: PlanView, values: Sequence[Any]) -> bool:
-        """Returns whether the command changes a key together with others, and so is one transaction or is refused (R23)."""
+        """Returns whether the command is a move, or changes a key together with others. It is then one transaction (R23)."""
         changes_several = self.moves or self.copies or self.sets_all or (self.stores and self.may_decide)
         if not changes_several or view.bucket.prefers_availability(view.call.level):
             return False

@@ -92,7 +92,9 @@ class View(Struct, eq=False):
         return self.records[key]
 
     def peek(self, key: bytes) -> bytes:
-        """Is like `read`, for a key event. No reply depends on it, so a SET that follows still counts as blind (R11)."""
+        """Returns the record of a key for its key event. Unlike `read`, this does not count as a use of the key, because no
+        reply depends on it. So a SET that follows still gets the stamp of the clock (R11).
+        """
         return self.read(key)
 
     def visible(self, key: bytes) -> Sibling | None:
