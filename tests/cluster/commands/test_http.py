@@ -181,9 +181,9 @@ def test_bad_input_costs_the_client_that_sends_it_and_nobody_else(cluster: Clust
             for bad in (b'{"value": ', b"[" * 1_000_000, b"\xff"):
                 assert ask(cluster, 1, "PUT", KEY + "k", bad, Content_Type="application/json")[0] == 400
             assert ask(cluster, 1, "GET", KEY + "%zz")[0] == 400
-            # Those that never end are told so, or were refused for want of room.
+            # Those that never end are told so. One is refused instead if the room is full before any other has to give way.
             told = [sock.recv(200)[9:12] for sock in halves]
-            assert set(told) == {b"408", b"503"}
+            assert set(told) - {b"503"} == {b"408"}
             assert ask(cluster, 1, "GET", KEY + "kept")[0] == 200
             del pipelined
             grown = rss_bytes(pid) - before
