@@ -99,6 +99,20 @@ def test_a_long_script_keeps_no_other_script_out():
     assert crowd.begun()[-1] == "other"
 
 
+@pytest.mark.parametrize(
+    ("stalls", "passes"), [("EVAL return(1) 1 {}", "EVAL return(2) 1 other"), ("INCR hot", "INCR other")]
+)
+def test_those_that_pass_a_stalled_key_go_on_passing_it_when_they_are_late(stalls, passes):
+    crowd = Crowd()
+    crowd.send_many(stalls, 300)
+    for _ in range(20):
+        crowd.send(passes)
+        assert len(crowd.node.waiting) == THIRD + 1
+        crowd.wait(600)
+        crowd.answer(THIRD)
+    assert crowd.control.permits < PERMITS_AT_REST
+
+
 def test_requests_that_wait_for_a_lost_owner_keep_no_others_out_of_an_idle_node():
     crowd = Crowd(load=0.1)
     crowd.send_many("SET {} v", HALF)

@@ -380,7 +380,7 @@ class AdmissionControl:
         late = sum(self._now.now_ms - work.began_ms > self._timely_ms for work in self.holders.values())
         is_late = 2 * late + self._late_ends >= taken
         if is_late and self._late_ends:
-            self.permits = max(PERMITS_MIN, int(SHRINKAGE * self.permits))
+            self.permits = max(PERMITS_MIN, int(SHRINKAGE * self.permits), self._permits_beside_busiest_key())
         elif self.waiting and not (is_busy or self._timely_ends or self._late_ends):
             self.permits += PROBE_PERMITS
         elif self.is_counting:
@@ -391,6 +391,12 @@ class AdmissionControl:
         elif 6 * taken < self.permits:
             self.permits = max(PERMITS_AT_REST, self.permits - 1 - self.permits // 16)
         self._timely_ends = self._late_ends = 0
+
+    def _permits_beside_busiest_key(self) -> int:
+        """Returns the fewest permits that leave room for two requests of the same kind beside the holders on any one key, or
+        the present number if that is lower. Holders keep their permits, and those of a long script keep them for seconds.
+        """
+        return min(self.permits, 2 * max(self._on_key.values(), default=0) + 3)
 
 
 def _count_down[Counted](counts: dict[Counted, int], name: Counted) -> None:
