@@ -238,7 +238,7 @@ def test_an_exec_does_not_wait_again_after_its_watch():
 
 @pytest.mark.parametrize(
     ("load", "took_ms", "least", "most"),
-    [(1.0, 550, PERMITS_MIN, PERMITS_MIN), (1.0, 150, 22, 45), (0.1, 400, 600, 2000), (1.0, 10, 400, 700)],
+    [(1.0, 550, PERMITS_MIN, PERMITS_MIN), (1.0, 150, 44, 90), (0.1, 400, 600, 2000), (1.0, 10, 800, 1400)],
     ids=["slow requests on a busy node", "middling ones", "distant owners", "quick requests on a busy node"],
 )
 def test_the_permits_follow_the_time_that_requests_take(load, took_ms, least, most):

@@ -12,7 +12,7 @@ requests take, as a congestion window does.
 It also watches whether the clients of these requests wait for their replies (patience.py).
 
 On an idle node, requests wait for a disk or for another node, and a request is *late* after half a request timeout. On a busy
-node, twice as many permits get half the time, so 50 permits get a tenth of the timeout. In both cases, a request also gets the
+node, twice as many permits get half the time, so 50 permits get a fifth of the timeout. In both cases, a request also gets the
 time of four round trips to the farthest data centre.
 
 Invariant: only a request whose client has closed its connection is dropped.
@@ -31,7 +31,7 @@ from ringwise.wire.resp import Request
 
 Label: TypeAlias = tuple[str, bytes]  # It is the kind of a request, and its key or script.
 
-PERMITS_MIN = 10
+PERMITS_MIN = 20
 PERMITS_AT_REST = 48
 KIND_PERMITS_MIN = 4  # A kind of command gets so many even if others hold all permits.
 # Requests may take so many request timeouts before permits are taken away. On a busy node, that holds for the fewest permits, and
