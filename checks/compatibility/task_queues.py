@@ -9,7 +9,9 @@ so the count does not rest on the cluster. Each run has its victims, which get S
     none     no task may be lost or repeated
     others   each of the three nodes without clients, so the owners to which commands are forwarded. No task may be lost
     own      the node of the first worker. No task may be lost here either. But Celery takes a task with BRPOP, and notes it
-             with a second command. If the kill falls between them, this check fails
+             with a second command. If the kill falls between them, this check fails, as it does on Redis. It also fails if
+             kombu crashes while it closes the broken connection, or if a further kill leaves its lock on the unfinished
+             tasks, which then stay in `unacked` for five minutes
 
 With `--pause`, each also gets SIGSTOP and SIGCONT: ten times for less than a request timeout, and once for long.
 The faults are spread over the first half of the tasks, so that abandoned ones
