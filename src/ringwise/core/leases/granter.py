@@ -476,11 +476,23 @@ class Granter(NodeProtocol):
     def answer_confirmation(self, link: Link, message: ConfirmLease) -> None:
         """Answers a coordinator that asks whether its lease has lasted until its write was stored. A message without the
         checksum of a write only renews the lease, and gets no answer.
+
+        If the answer depends on a record that is not in memory, it waits for the disk.
         """
-        if message.written:
-            self._peers.post(link, encode(ConfirmReply(message.id, self.confirm_lease(link.peer, message))))
-        else:
+
+        def answer(confirms: bool) -> None:
+            self._peers.post(link, encode(ConfirmReply(message.id, confirms)))
+
+        if not message.written:
             self.renew(link.peer, message.row_key)
+        elif (confirms := self.confirm_lease(link.peer, message)) or self._is_in_memory(message):
+            answer(confirms)
+        else:
+            again = partial(self.answer_confirmation, link, message)
+            self._loader.load(message.slot, message.row_key, again, lambda _: answer(False))
+
+    def _is_in_memory(self, question: ConfirmLease) -> bool:
+        return self._store.find(question.slot, question.row_key) is not None
 
     def note_lapse(self, asker: _Remote) -> None:
         """Notes that another node has lost a grant without releasing it. Raises the term, so that later acknowledgements of
