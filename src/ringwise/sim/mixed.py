@@ -305,7 +305,6 @@ class MixedSimulation(Simulation):
         # A flush begins when the timers run. If the races filled the memtable twice before that, they would be refused (S5).
         cluster.timer_gap_ms = min(self.scenario.timer_gap_ms, self.scenario.memtable_bytes / RACE_BYTES_PER_MS)
         scheduler.run(scheduler.now_ms + 1.5 * RACE_MS)
-        cluster.timer_gap_ms = self.scenario.timer_gap_ms
         self._check_races(has_faults=False)
         # One node is so remote that a whole SET fits into its wait for a lease.
         remote = rng.choice([machine for machine in cluster.members if machine.up])
@@ -314,6 +313,7 @@ class MixedSimulation(Simulation):
             self._races.plan_sequence(remote)
         scheduler.run(scheduler.now_ms + RACE_MS)
         self._check_races(has_faults=False)
+        cluster.timer_gap_ms = self.scenario.timer_gap_ms
 
     def _check_races(self, has_faults: bool) -> None:
         scheduler = self._scheduler
