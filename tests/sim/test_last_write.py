@@ -103,6 +103,17 @@ def test_only_an_update_may_lose_to_an_earlier_write_and_only_right_after_a_faul
     assert violations("string", "SET a; MSET @ b @+ c", b"a", faults_ms=[-50]) == ["last"]
 
 
+def test_across_data_centres_only_a_strong_update_may_lose_and_only_to_a_local_write():
+    def loses(second, *levels, spans_datacenters=True):
+        return violations("string", f"SET a; {second}", b"a", levels, spans_datacenters=spans_datacenters)
+
+    assert loses("SET b GET > nil", "default", "strong") == []
+    assert loses("SET b GET > nil", "default", "strong", spans_datacenters=False) == ["last"]
+    assert loses("SET b GET > nil", "default", "default") == ["last"]
+    assert loses("SET b GET > nil", "strong", "strong") == ["last"]
+    assert loses("MSET @ b @+ c", "default", "strong") == ["last"]
+
+
 def test_writes_closer_than_the_skew_are_concurrent():
     assert violations("string", "SET a; SET b", b"a", skew_ms=95) == []
     assert violations("string", "SET a; SET b", b"a", skew_ms=85) == ["last"]

@@ -245,7 +245,8 @@ class MixedSimulation(Simulation):
         violations: dict[bytes, Violation] = {}
         # S7: dropped hints make owners evict whole slots, and so does a start without the log.
         may_evict = self._evicts or self.scenario.hints_max < KEYS or not self._is_logged
-        faults_ms = [time_ms for time_ms, _ in self.history.steps] if self.scenario.datacenters == 1 else []
+        spans_datacenters = self.scenario.datacenters > 1
+        faults_ms = [] if spans_datacenters else [time_ms for time_ms, _ in self.history.steps]
         members = self._rng.sample(cluster.members, len(cluster.members))
         for machine in {machine.datacenter: machine for machine in members}.values():
             readings: dict[bytes, Operation] = {}
@@ -255,7 +256,14 @@ class MixedSimulation(Simulation):
                 is_evictable = may_evict and key.startswith(b"memory")
                 is_agreed = self._is_agreed(key)
                 for violation in check_last_write(
-                    by_key[key], reading, self._skew_ms, is_evictable, is_agreed, faults_ms, self.history.partitions
+                    by_key[key],
+                    reading,
+                    self._skew_ms,
+                    is_evictable,
+                    is_agreed,
+                    faults_ms,
+                    self.history.partitions,
+                    spans_datacenters,
                 ):
                     violations.setdefault(key, violation)
         return list(violations.values())

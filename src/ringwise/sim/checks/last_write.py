@@ -13,6 +13,8 @@ What this check, and that of races (serial_order.py), let pass:
   can order writes that have not seen each other.
 * In one data centre, a `SET … GET` within two seconds after a fault may lose to a write of the second before it. Reason: its
   stamp lags until its leaseholder has noticed the fault (R11). A `SET` or `DEL` in a transaction has no such excuse.
+* With several data centres, a `SET … GET` at `strong` may lose to a write at the default level of the second before it. Reason:
+  its majority need not meet a local quorum, and it has no write barrier (R11).
 * `SET NX`, `SET XX`, `EXPIRE`, `HDEL` and `SREM` that reply nil or 0 are no writes. `DEL` always is one. Reason: the reply
   says that nothing was done.
 * If a field was written twice, it may survive an `HDEL`, also with the earlier value if two nodes wrote them. If a key was
@@ -81,6 +83,7 @@ def check_last_write(
     is_agreed: bool = True,
     faults_ms: Sequence[float] = (),
     partitions: Sequence[Partition] = (),
+    spans_datacenters: bool = False,
 ) -> Iterator[Violation]:
     """Yields a violation if the final read of a key does not show the last acknowledged write of each of its parts.
 
@@ -90,7 +93,8 @@ def check_last_write(
     """
 
     def is_before(first: Effect, second: Effect) -> bool:
-        return first.ended_ms + skew_ms < second.began_ms
+        lag_ms = LAG_MS if spans_datacenters and _is_out_of_sight(first.operation, second.operation) else 0
+        return first.ended_ms + skew_ms + lag_ms < second.began_ms
 
     if reading.outcome != "ok":
         yield Violation("last", reading.key, "it cannot be read, although all faults are over", (reading,))
@@ -179,6 +183,13 @@ def _as_plain(write: Operation, faults_ms: Sequence[float]) -> Operation:
         case [b"SET", _, b"GET"] if any(0 <= write.began_ms - each < NOTICE_MS for each in faults_ms):
             return replace(write, began_ms=write.began_ms - LAG_MS)
     return write
+
+
+def _is_out_of_sight(write: Operation | None, update: Operation | None) -> bool:
+    """Returns whether `write` stays in its data centre, while `update` reads its key from any majority of all owners."""
+    if write is None or update is None:
+        return False
+    return (write.level, update.level) == ("default", "strong") and update.call[2:] == (b"GET",)
 
 
 def _can_reach(pop: Operation, element: bytes, writes: Sequence[Operation], shown: Parts) -> bool:
