@@ -45,6 +45,12 @@ def test_slots_cover_all_and_follow_the_table() -> None:
     assert all(told[slot] == owners[slot][: len(told[slot])] for slot in range(SLOTS))
 
 
+def test_a_node_of_the_slots_ends_with_a_map_as_in_redis() -> None:
+    for protocol, metadata in ((2, []), (3, {})):
+        ranges = run(FakeNode(), "CLUSTER", "SLOTS", protocol=protocol)
+        assert ranges and all(owner[3:] == [metadata] for _, _, *owners in ranges for owner in owners)
+
+
 def test_first_owners_spread() -> None:
     firsts = [ports[0] for ports in ports_by_slot(FakeNode())]
     for member in MEMBERS:

@@ -91,7 +91,7 @@ def slots(call: Call, cluster: ClusterMap) -> Value:
 
     def describe(member: NodeId, port: int) -> Value:
         return Encoded(
-            encode([cluster.members[member].public_host, port, member_name(member), []], call.client.protocol)
+            encode([cluster.members[member].public_host, port, member_name(member), {}], call.client.protocol)
         )
 
     described = {member: describe(member, cluster.port(member)) for member in cluster.members}
