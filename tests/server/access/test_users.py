@@ -25,6 +25,15 @@ def test_a_user_holds_on_every_node_and_only_the_hash_is_stored(site):
     assert site.admin("ACL LOG 1")[0][:8] == ["count", 1, "reason", "auth", "context", "toplevel", "object", "AUTH"]
 
 
+@pytest.mark.parametrize("rules", ["+@all -@dangerous", "db=1 +@all -@admin"])
+def test_a_user_without_dangerous_commands_finds_the_master(site, rules):
+    site.add_user("web", rules)
+    web = site.open(user="web")
+    for question in ("GET-MASTER-ADDR-BY-NAME ringwise", "MASTERS", "REPLICAS ringwise", "SENTINELS ringwise"):
+        assert isinstance(web(f"SENTINEL {question}"), list), question
+    assert web("CONFIG SET timeout 1").startswith("-NOPERM")
+
+
 def test_a_change_applies_to_open_connections_on_the_hot_path_too(site):
     site.add_user("web")
     web = site.open(site.nodes[3], "web", "SET k 1; GET k")

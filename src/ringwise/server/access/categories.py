@@ -10,12 +10,11 @@ ADMIN = frozenset(("admin", "dangerous"))
 
 _OF_GROUPS = {"generic": "keyspace", "sorted-set": "sortedset", "transactions": "transaction"}
 # Where Redis differs from that, and for Ringwise's own commands. A command stands for its subcommands, too.
+# SENTINEL is neither @admin nor @dangerous: it only tells addresses, as CLUSTER SLOTS does.
 _ADDED = {
     "connection": "asking command readonly readwrite rw.consistency rw.members wait",
-    "admin": "client|list client|no-evict client|unpause role sentinel",
-    "dangerous": (
-        "client|list client|no-evict client|unpause flushall flushdb info keys restore role rw.hot sentinel sort sort_ro"
-    ),
+    "admin": "client|list client|no-evict client|unpause role",
+    "dangerous": "client|list client|no-evict client|unpause flushall flushdb info keys restore role rw.hot sort sort_ro",
     "keyspace": "dbsize flushall flushdb rw.del rw.dump rw.dumpcopy rw.explain rw.load rw.merge rw.place",
     "fast": "dbsize",
     "blocking": "wait",

@@ -206,7 +206,7 @@ class Rights:
         self, name: str, categories: frozenset[str], command: Row, line: Request, bucket: str
     ) -> Denial | None:
         """Returns a denial if a command line reaches beyond the buckets to which the user is confined, and otherwise None."""
-        is_for_admins = "admin" in categories and name not in _HARMLESS and not name.startswith("sentinel|")
+        is_for_admins = "admin" in categories and name not in _HARMLESS
         if name in _SHARED or is_for_admins:
             return Denial(COMMAND, name.encode())
         uses_keys = command.all_keys or command.is_script or name == "flushdb" or command.keys_of(line)
