@@ -44,6 +44,19 @@ def test_the_list_can_be_loaded_again_and_prune_removes_the_others(site):
     assert run(site, "user list") == listed and "sécret" not in listed
 
 
+def test_unprintable_characters_survive_the_list_and_do_not_reach_the_terminal(site):
+    odd = ["می\u200cخواهم", "\x1b[2J\x9b", "\u202e\ufeff\xa0", "\\*\u200c", r"\u200c", r'"\x41"']
+    for number, text in enumerate(odd):
+        name = text if text.startswith(('"', "می")) else f"u{number}"
+        assert site.ringwise("user", "set", name, f"~{text}*", f"(&{text} +get)").exit_code == 0
+    assert site.ask("ACL SETUSER binary ~%FF") == "OK"
+    before = site.nodes[0].topology.document.users
+    listed = run(site, "user list")
+    assert listed.replace("\n", "").isprintable() and r'"~می\xe2\x80\x8cخواهم*"' in listed
+    run(site, "user load - --prune", input=listed)
+    assert site.nodes[0].topology.document.users == before
+
+
 def test_a_bad_file_names_its_lines_and_changes_nothing(site):
     told = run(site, "user load -", 1, input=USERS + "user shop off\nusr x\nuser y +nonsense\nuser z\xa0on\n")
     assert all(f"line {number}" in told for number in (5, 6, 7, "8: it has a no-break space")) and site.ask(

@@ -10,8 +10,9 @@ import click
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import NonEmptyPath, as_json
-from ringwise.cli.output import counted, print_json, printable
+from ringwise.cli.output import counted, print_json
 from ringwise.runtime.text_files import BYTE_ORDER_MARK, NoText, text_of
+from ringwise.server.access.users_file import quoted
 
 FILE_BYTES_MAX = 1024 * 1024
 PASSWORD_BYTES = 24
@@ -27,11 +28,13 @@ def user() -> None:
 @as_json
 def list_(node: NodeClient, as_json: bool) -> None:
     """Show the rules of all users, as a file for 'ringwise user load'."""
-    lines = [line.decode("utf-8", "backslashreplace") for line in _call(node, "LIST")]
+    lines = _call(node, "LIST")
     if as_json:
-        print_json([{"user": name, "rules": rules} for _, name, rules in (line.split(" ", 2) for line in lines)])
+        users = (line.decode("utf-8", "backslashreplace").split(" ", 2) for line in lines)
+        print_json([{"user": name, "rules": rules} for _, name, rules in users])
     else:
-        click.echo(printable("\n".join(lines)))
+        for line in lines:
+            click.echo(b" ".join(map(quoted, line.split())))
 
 
 @user.command("set", context_settings={"ignore_unknown_options": True, "help_option_names": ["--help"]})

@@ -1,4 +1,7 @@
-"""A file of users, as Redis's `aclfile` and `ACL LIST` have it: a line `user NAME RULES` for each."""
+"""A file of users, as Redis's `aclfile` and `ACL LIST` have it: a line `user NAME RULES` for each.
+
+Unlike those, it may have a word in quotes with bytes in hexadecimal, such as "~a\\x1b". No rule of Redis begins with a quote.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,25 @@ from ringwise.server.errors import printable
 NAME_BYTES_MAX = 128
 BAD_LINES_MAX = 5  # that an error names
 NO_BREAK_SPACE = "\N{NO-BREAK SPACE}".encode()
+_QUOTED = re.compile(rb'"((?:[^"\\]*\\x[0-9a-fA-F]{2})+[^"\\]*)"')
+
+
+def quoted(word: bytes) -> bytes:
+    """Returns a name or a rule as printable UTF-8 that `accounts_in` reads back. Most words stay as they are."""
+    text = word.decode(errors="surrogateescape")
+    if text.isprintable() and not _QUOTED.fullmatch(word):
+        return word
+    return b'"%b"' % b"".join(map(_escaped, text))
+
+
+def _escaped(character: str) -> bytes:
+    data = character.encode(errors="surrogateescape")
+    return data if character.isprintable() and character not in '"\\' else b"".join(b"\\x%02x" % each for each in data)
+
+
+def _unquoted(word: bytes) -> bytes:
+    found = _QUOTED.fullmatch(word)
+    return re.sub(rb"\\x(..)", lambda escape: bytes.fromhex(escape[1].decode()), found[1]) if found else word
 
 
 def checked_name(name: bytes) -> bytes:
@@ -40,9 +62,10 @@ def accounts_in(text: bytes, check_name: CheckName) -> dict[bytes, Account]:
                 raise Refused("it has a no-break space, as text from a web page may; replace that by a space")
             if words[0].lower() != b"user" or len(words) < 2:
                 raise Refused("it does not begin with 'user NAME'")
-            if checked_name(words[1]) in accounts:
-                raise Refused(f"an earlier line has the user '{printable(words[1])}', too")
-            accounts[words[1]] = Account().with_rules(words[2:], check_name)
+            name, *rules = map(_unquoted, words[1:])
+            if checked_name(name) in accounts:
+                raise Refused(f"an earlier line has the user '{printable(name)}', too")
+            accounts[name] = Account().with_rules(rules, check_name)
         except Refused as refusal:
             problems.append(f"line {number}: {refusal}")
         if len(problems) == BAD_LINES_MAX:
