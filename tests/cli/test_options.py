@@ -88,6 +88,9 @@ def test_the_command_line_wins_over_the_file(served: list[Settings], tmp_path: P
     ("text", "complaint"),
     [
         ("porte = 1\n", "unknown key 'porte'"),
+        ('data-dir = "a"\ndata_dir = "b"\n', "'data-dir' and 'data_dir' are the same setting"),
+        ('data-dir = "~no-such-user/volume"\n', "unknown user"),
+        ('data-dir = "$HOME/volume"\n', "a variable"),
         ("port = \n", "Invalid value"),
         ("port = 0\n", "0 is not in the range"),
         ('sync = "sometimes"\n', "sometimes"),
@@ -100,6 +103,24 @@ def test_mistakes_in_the_file_are_named(served: list[Settings], tmp_path: Path, 
     config.write_text(text)
     assert complaint in serve("--config", str(config), code=2)
     assert not served
+
+
+def test_a_tilde_is_the_home_directory_in_every_path(served: list[Settings], tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("RINGWISE_SERVE_TLS_CA", "~/tls_ca")
+    in_file = "data_dir", "password_file", "admin_password_file", "tls_cert"
+    (tmp_path / "node.toml").write_text("".join(f'{name} = "~/{name}"\n' for name in in_file))
+    serve("--config=~/node.toml", "--tls-key=~/tls_key")
+    for name in (*in_file, "tls_key", "tls_ca"):
+        assert getattr(served[0], name) == tmp_path / name
+
+
+def test_data_in_a_folder_named_tilde_are_not_left_behind(served: list[Settings], tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    (volume := tmp_path / "~" / "volume").mkdir(parents=True)
+    assert f"{volume} exists" in serve("--data-dir=~/volume", code=2)
+    serve("--data-dir=./~/volume", "--password-file=./~/password")
+    assert [(each.data_dir, each.password_file) for each in served] == [(volume, volume.with_name("password"))]
 
 
 def test_the_port_of_cluster_clients_follows_the_port(served: list[Settings]) -> None:
@@ -213,6 +234,24 @@ def test_variables_of_clients_and_of_kubernetes_do_not_move_a_node(served: list[
         monkeypatch.setenv(f"RINGWISE_{name}", value)
     serve()
     assert served[0] == served[1]
+
+
+def test_a_variable_that_lacks_serve_in_its_name_is_named(served: list[Settings], monkeypatch) -> None:
+    for name, value in {"DATA_DIR": "/data", "SERVE_DATA_DIR": "/of/the/image", "PORT": "7400"}.items():
+        monkeypatch.setenv(f"RINGWISE_{name}", value)
+    told = serve()
+    assert "RINGWISE_DATA_DIR; it reads RINGWISE_SERVE_DATA_DIR" in told and "RINGWISE_PORT; it reads" in told
+    assert (served[0].data_dir, served[0].port) == (Path("/of/the/image"), 7379)
+    assert not serve("--data-dir", "/data", "--port", "7400")
+
+
+def test_the_variables_of_a_healthy_pod_bring_no_warning(served: list[Settings], monkeypatch) -> None:
+    of_kubernetes = {"SERVICE_HOST": "10.96.0.7", "PORT": "tcp://10.96.0.7:7379", "HTTP_PORT": "tcp://10.96.0.8:8379"}
+    of_the_chart = {"SERVE_HOST": "0.0.0.0", "HOST": "pod-0.ringwise", "PASSWORD_FILE": "admin", "TLS_CA": "ca.crt"}
+    for name, value in (of_kubernetes | of_the_chart).items():
+        monkeypatch.setenv(f"RINGWISE_{name}", value)
+    assert not serve("--password-file", "password", "--tls-ca", "ca.crt")
+    assert (served[0].host, served[0].port, served[0].http_port) == ("0.0.0.0", 7379, 8379)
 
 
 @pytest.mark.parametrize(("value", "port"), [("7400", 7400), ("tcp://10.96.0.7:7400", 7379)])

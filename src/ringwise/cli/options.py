@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
@@ -32,7 +33,8 @@ class PortOption(click.Option):
 class NonEmptyPath(click.Path):
     """A path option that refuses an empty path, which mostly comes from a variable or a template that was not filled.
 
-    Python would take an empty path for the working directory.
+    Python would take an empty path for the working directory. A leading ~ is the home directory, also where no shell has
+    replaced it: in a file of settings, in a variable, or after "=".
     """
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
@@ -41,9 +43,19 @@ class NonEmptyPath(click.Path):
         if "\0" in str(value):
             self.fail("a path cannot have a NUL character", param, ctx)
         try:
-            return super().convert(value, param, ctx)
+            return super().convert(self._expanded(os.fspath(value), param, ctx), param, ctx)
         except UnicodeEncodeError as error:
             self.fail(f"this locale has only {error.encoding} for paths; set LC_ALL=C.UTF-8", param, ctx)
+
+    def _expanded(self, path: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Returns the path with a leading ~ replaced. Fails if it is unclear which place is meant."""
+        expanded = os.path.expanduser(path)  # noqa: PTH111 - `Path` would take ./~ for the home directory, too
+        if expanded != path and os.path.lexists(path):  # a node would leave its data behind
+            self.fail(f"{path} means {expanded}, but {Path(path).absolute()} exists; give the full path", param, ctx)
+        if expanded.startswith(("~", "$")) and not os.path.lexists(path):
+            self.fail(f"{path} begins with an unknown user or a variable; give the full path", param, ctx)
+        # `Path` drops the dot of ./~, and a supervisor passes the path on.
+        return str(Path(expanded).absolute()) if str(Path(expanded)).startswith(("~", "$")) else expanded
 
 
 class PathOrUrl(NonEmptyPath):

@@ -19,6 +19,7 @@ from click.core import ParameterSource
 from ringwise.admin.supervision.processes import AUTO, HANG_TIMEOUT_S, PROCESSES_MAX, ProcessSupervisor, check_single
 from ringwise.cli.heal import delay_s_of
 from ringwise.cli.options import FILE, FOLDER, PortOption, command_line, protecting
+from ringwise.cli.output import warn
 from ringwise.core.cluster.document_changes import WEIGHT_MAX
 from ringwise.runtime.queued_output import queued
 from ringwise.runtime.settings import (
@@ -36,6 +37,9 @@ from ringwise.runtime.settings import (
 )
 from ringwise.runtime.text_files import NoText, text_of
 from ringwise.server.connection.idleness import IDLE_TIMEOUT_S_MAX, KEEPALIVE_S, KEEPALIVE_S_MAX
+
+# The commands that ask a node read these (node_options.py), often in the node's own container.
+CLIENT_VARIABLES = "RINGWISE_HOST", "RINGWISE_PORT", "RINGWISE_PASSWORD_FILE", "RINGWISE_TLS_CA"
 
 
 @contextmanager
@@ -88,11 +92,25 @@ def _host_names(_ctx: click.Context, _param: click.Parameter, texts: tuple[str, 
     return names
 
 
-def _warn_of_unknown_variables(command: click.Command) -> None:
-    known = {f"{VARIABLE_PREFIX}_{option.name}".upper() for option in command.params}
-    for name in sorted(os.environ.keys() - known):
+def _warn_of_ignored_variables(ctx: click.Context) -> None:
+    """Names the variables that seem to be meant for this node, but that it does not read."""
+    options = {f"{VARIABLE_PREFIX}_{option.name}".upper(): str(option.name) for option in ctx.command.params}
+    for name in sorted(os.environ.keys() - options.keys()):
+        meant = f"{VARIABLE_PREFIX}_{name.removeprefix('RINGWISE_')}"
         if name.startswith(f"{VARIABLE_PREFIX}_"):
-            click.echo(f"warning: the variable {name} names no option of 'ringwise serve', and is ignored", err=True)
+            warn(f"the variable {name} names no option of 'ringwise serve', and is ignored")
+        elif name.startswith("RINGWISE_") and meant in options and _is_for_node(name, options[meant], ctx):
+            warn(f"'ringwise serve' ignores the variable {name}; it reads {meant}")
+
+
+def _is_for_node(variable: str, option: str, ctx: click.Context) -> bool:
+    """Returns whether a variable such as RINGWISE_DATA_DIR was probably meant to set the option."""
+    source = ctx.get_parameter_source(option)
+    if "://" in os.environ[variable]:  # Kubernetes sets such a variable for each service
+        return False
+    if variable in CLIENT_VARIABLES:
+        return source is ParameterSource.DEFAULT
+    return source is not ParameterSource.COMMANDLINE
 
 
 def _member_name(text: str) -> str:
@@ -121,7 +139,7 @@ def _read_config(ctx: click.Context, param: click.Parameter, path: Path | None) 
     """Reads the TOML file of --config, and makes its values the defaults of the command's options. So options on the command
     line win.
 
-    Raises click.BadParameter if the file is unreadable, or has an unknown key or an invalid value.
+    Raises click.BadParameter if the file is unreadable, or has an unknown or repeated key, or an invalid value.
     """
     if path is None:
         return None
@@ -136,7 +154,11 @@ def _read_config(ctx: click.Context, param: click.Parameter, path: Path | None) 
     except ValueError as error:
         raise click.BadParameter(f"{path}: {error}", ctx, param) from error
     known = {option.name for option in ctx.command.params} - {"config"}
-    values = {key.replace("-", "_"): value for key, value in values.items()}
+    spellings: dict[str, str] = {}
+    for key in values:
+        if (first := spellings.setdefault(key.replace("-", "_"), key)) != key:
+            raise click.BadParameter(f"{path}: {first!r} and {key!r} are the same setting; delete one", ctx, param)
+    values = {name: values[key] for name, key in spellings.items()}
     unknown = sorted(values.keys() - known)
     if unknown:
         raise click.BadParameter(f"{path}: unknown key {unknown[0]!r}", ctx, param)
@@ -474,9 +496,9 @@ def serve(
     certificates again.
 
     You can set each option as an environment variable, such as RINGWISE_SERVE_DATA_DIR for --data-dir. The command line
-    overrides the variables, and the variables override --config.
+    overrides the variables, and the variables override --config. A path may begin with ~ for the home directory.
     """
-    _warn_of_unknown_variables(ctx.command)
+    _warn_of_ignored_variables(ctx)
     cluster_port = cluster_port or port + CLUSTER_PORT - CLIENT_PORT
     if cluster_port > 65535:
         raise StartError(f"there is no port {cluster_port} for clients in cluster mode: choose one with --cluster-port")
