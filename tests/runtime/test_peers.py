@@ -23,7 +23,7 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Hello, Message, encode
 from ringwise.core.status_conditions import Conditions
-from ringwise.runtime import peer_dialer, peer_link
+from ringwise.runtime import peer_dialer, peer_link, resolver
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import Authenticator, PasswordAuthenticator
 from ringwise.runtime.peers import SEND_BUFFER_BYTES_MAX, Dialer, PeerLink, Peers
@@ -409,6 +409,40 @@ def test_a_member_that_has_moved_is_dialled_at_the_address_from_gossip() -> None
         pair.a.update_dialers()
         await until(lambda: pair.first.ups == 2 and len(pair.first.links) == 1)
         assert pair.first.links[0].ready()
+
+    with_pair(scenario)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="Linux drops the packets for a listener whose queue is full")
+@pytest.mark.parametrize("silent", [1, 5])
+def test_a_name_whose_first_addresses_drop_packets_is_reached_at_the_next(monkeypatch, silent: int) -> None:
+    hosts = [f"127.0.0.{2 + number}" for number in range(silent)]
+    monkeypatch.setattr(resolver, "look_up", lambda _: [*hosts, "127.0.0.1"])
+    monkeypatch.setattr(peer_dialer, "DIAL_TIMEOUT_S", 0.3)
+
+    async def scenario(pair: Pair) -> None:
+        port = pair.second.member.peer_port
+        for host in hosts:
+            stack.enter_context(socket.create_server((host, port), backlog=0))
+            stack.enter_context(socket.create_connection((host, port)))
+        pair.first.moved_to[pair.second.id] = "n2.test", port
+        pair.a.update_dialers()
+        await until(lambda: bool(pair.first.links))
+        assert pair.first.links[0].peer == pair.second.id
+
+    with contextlib.ExitStack() as stack:
+        with_pair(scenario)
+
+
+def test_a_name_whose_addresses_all_refuse_has_a_closed_port(monkeypatch) -> None:
+    monkeypatch.setattr(resolver, "look_up", lambda _: ["127.0.0.2", "127.0.0.3"])
+
+    async def scenario(pair: Pair) -> None:
+        pair.first.moved_to[pair.second.id] = "n2.test", pair.second.member.peer_port
+        pair.a.update_dialers()
+        (dialer,) = pair.a._dialers.values()
+        await until(lambda: dialer.is_port_closed)
+        assert dialer.failure == "Connection refused"
 
     with_pair(scenario)
 

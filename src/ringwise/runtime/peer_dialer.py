@@ -8,15 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import os
 import random
 import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol
 
+from aiohappyeyeballs import start_connection
+
 from ringwise.core.peers.messages import Hello, NodeId
 from ringwise.runtime import log
 from ringwise.runtime.peer_link import Address, PeerLink
-from ringwise.runtime.resolver import Resolver
+from ringwise.runtime.resolver import Resolver, family_of
 from ringwise.runtime.sockets import address_text, connect_unix_socket, unix_socket_name
 
 if TYPE_CHECKING:
@@ -152,8 +155,9 @@ class Dialer:
         try:
             way = await self._find_way(address)
             async with asyncio.timeout(DIAL_TIMEOUT_S * self._peers.node.now.slowness):  # B3
+                sock = await self._connect_tcp(way, address[1]) if isinstance(way, list) else way
                 try:
-                    self._link = await self._connect(way)
+                    self._link = await self._connect(sock)
                 finally:
                     self._end_unreturned()
             self.is_port_closed = False
@@ -172,9 +176,8 @@ class Dialer:
         except ValueError as error:  # gossip has brought an impossible address
             self.fail(str(error))
 
-    async def _find_way(self, address: Address) -> socket.socket | list[Address]:
-        """Returns a connected Unix socket if the peer has one on this machine, and otherwise the resolved TCP addresses to
-        try.
+    async def _find_way(self, address: Address) -> socket.socket | list[str]:
+        """Returns a connected Unix socket if the peer has one on this machine, and otherwise the IP addresses to try.
 
         Raises OSError if the name cannot be resolved, or `ringwise dev partition` has cut this node off.
         """
@@ -183,29 +186,29 @@ class Dialer:
         host, port = address
         name = unix_socket_name(host, port, self._peers.node.member.host)
         sock = connect_unix_socket(name) if name is not None else None
-        return sock or [(each, port) for each in await self._peers.resolver.resolve(host)]
+        return sock or await self._peers.resolver.resolve(host)
 
-    async def _connect(self, way: socket.socket | list[Address]) -> PeerLink:
-        return await (self._connect_tcp(way) if isinstance(way, list) else self._connect_unix(way))
+    async def _connect_tcp(self, hosts: list[str], port: int) -> socket.socket:
+        """Returns a socket that is connected to the first of the IP addresses that accepts a connection.
 
-    async def _connect_tcp(self, addresses: list[Address]) -> PeerLink:
-        """Returns a link to the first of the addresses that accepts a connection.
-
-        If all fail, it raises an OSError, which is ConnectionRefusedError only if all have refused.
+        The attempts overlap (Happy Eyeballs, RFC 8305), and all begin in the first half of the time for dialling. If all fail,
+        it raises an OSError, which is ConnectionRefusedError only if all have refused.
         """
-        errors: list[OSError] = []
-        for address in addresses:
-            try:
-                return (await self._peers.loop.create_connection(self._make_link, *address))[1]
-            except OSError as error:
-                errors.append(error)
-        raise next((each for each in errors if not isinstance(each, ConnectionRefusedError)), errors[0])
+        targets = [(family_of(host), socket.SOCK_STREAM, 0, "", (host, port)) for host in hosts]
+        delay_s = DIAL_TIMEOUT_S / 2 / len(hosts)
+        try:
+            return await start_connection(targets, happy_eyeballs_delay=delay_s)
+        except OSError as error:  # its text may list the addresses in any order, and each new text would be logged
+            number = error.errno or errno.EHOSTUNREACH
+            raise OSError(number, os.strerror(number)) from error
 
-    async def _connect_unix(self, sock: socket.socket) -> PeerLink:
+    async def _connect(self, sock: socket.socket) -> PeerLink:
         # If the connection ends at once, uvloop closes the file but leaves the socket object open. The object would later
         # close the same file number again, which may belong to a client by then. So it is detached.
+        loop = self._peers.loop
+        create = loop.create_unix_connection if sock.family == socket.AF_UNIX else loop.create_connection
         try:
-            transport, link = await self._peers.loop.create_unix_connection(self._make_link, sock=sock)
+            transport, link = await create(self._make_link, sock=sock)
         except BaseException:
             sock.detach()
             raise
