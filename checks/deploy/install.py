@@ -6,8 +6,9 @@
    It also installs the last commit from a git URL.
 2. Three nodes of that installation serve each kind of value, and have it after a restart. They run without the calls
    that only Linux has, and with 4 GiB of addresses.
-3. pip finds wheels of all dependencies for the other systems. Nothing runs there.
-4. It says what keeps the next Python out.
+3. It installs the client alone, from the clone, a wheel and a git URL, also on the next Python. Each installation uses a node.
+4. pip finds wheels of all dependencies for the other systems. Nothing runs there.
+5. It says what keeps the server from the next Python.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ import sys
 import tempfile
 import zipfile
 from email import message_from_bytes
+from itertools import product
 from pathlib import Path
 
 import redis
@@ -51,6 +53,19 @@ for module, names in (
         vars(module).pop(name, None)
 resource.setrlimit(resource.RLIMIT_AS, (4 << 30, 4 << 30))
 """
+# An application. Its argument is the address of a node.
+APPLICATION = """
+import asyncio, importlib.metadata, sys
+from ringwise import AsyncClient, Client
+
+async def read():
+    async with AsyncClient(sys.argv[1], timeout=60) as kv:
+        return await kv.get(sys.prefix)
+
+with Client(sys.argv[1], timeout=60) as kv:
+    kv.put(sys.prefix, "apples")
+print(asyncio.run(read()).text, *sorted(each.name for each in importlib.metadata.distributions()))
+"""
 MEMBERS = [f"member {number}" for number in range(1_000)]  # a large collection
 
 
@@ -72,13 +87,29 @@ def from_conda_forge(prefix: Path, *words: str) -> None:
     run("micromamba", "create", "-qy", "--prefix", prefix, "--override-channels", "--channel=conda-forge", *words)
 
 
-def installed(version: str, source: Path | str, directory: Path) -> Path:
-    """The `ringwise` of a new environment."""
+def python_of(version: str) -> Path:
     python = PYTHONS / version / "bin" / "python"
     if not python.exists():
         from_conda_forge(PYTHONS / version, f"python={version}")
+    return python
+
+
+def wheel_of(project: Path, directory: Path) -> Path:
+    pip(sys.executable, "wheel", "--no-deps", "--wheel-dir", directory, project)
+    return next(directory.glob("*.whl"))
+
+
+def new_environment(python: Path | str, source: Path | str, directory: Path) -> Path:
+    """The Python of a new environment, which has only the source and its dependencies."""
     run(python, "-m", "venv", "--without-pip", directory)
-    pip(python, "--python", directory / "bin" / "python", "install", "--no-compile", "--only-binary", ":all:", source)
+    own = directory / "bin" / "python"
+    pip(sys.executable, "--python", own, "install", "--no-compile", "--only-binary", ":all:", source)
+    return own
+
+
+def installed(version: str, source: Path | str, directory: Path) -> Path:
+    """The `ringwise` of a new environment."""
+    new_environment(python_of(version), source, directory)
     (next(directory.glob("lib/python*/site-packages")) / "sitecustomize.py").write_text(LIKE_MACOS)
     return directory / "bin" / "ringwise"
 
@@ -113,6 +144,28 @@ def _complaints(log: Path) -> list[str]:
     return re.findall(r".*(?:Traceback|Warning: | error ).*", log.read_text(errors="replace"))
 
 
+def use_client(python: Path, port: int) -> None:
+    """Raises BenchmarkError unless this Python can write and read at that node, and has only the client and hiredis."""
+    said = run(python, "-I", "-W", "error", "-c", APPLICATION, f"127.0.0.1:{port}")
+    if said.split() != ["apples", "hiredis", "ringwise-client"]:
+        raise BenchmarkError(f"the application has printed {said!r}")
+
+
+def check_client(versions: list[str], directory: Path) -> None:
+    sources = {
+        "the clone": ROOT / "client",
+        "a wheel": wheel_of(ROOT / "client", directory / "wheel"),
+        "a git URL": f"git+{ROOT.as_uri()}#subdirectory=client",
+    }
+    with DevCluster(directory / "cluster", nodes=1) as cluster:
+        servers.until(lambda: servers.takes_writes(cluster.port), "the first write")
+        for number, (version, origin) in enumerate(product(versions, sources)):
+            home = directory / f"environment-{number}"
+            use_client(new_environment(python_of(version), sources[origin], home), cluster.port)
+            size = sum(file.stat().st_size for file in home.glob("lib/*/site-packages/**/*") if file.is_file())
+            say(f"Python {version}: the client alone, installed from {origin}, has {size / 1e6:.1f} MB and works")
+
+
 def requirements(wheel: Path, version: str) -> list[str]:
     """Those of this Python. pip would choose by the Python that runs it."""
     with zipfile.ZipFile(wheel) as archive:
@@ -143,8 +196,11 @@ def wheels(needed: list[str], version: str, system: str, directory: Path) -> int
 def check(options: argparse.Namespace) -> None:
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
-        pip(sys.executable, "wheel", "--no-deps", "--wheel-dir", directory, ROOT)
-        wheel = next(directory.glob("*.whl"))
+        if options.only in (None, "client"):
+            check_client([*options.pythons, NEXT], directory / "client")
+        if options.only == "client":
+            return
+        wheel = wheel_of(ROOT, directory)
         sources = [*((version, wheel) for version in options.pythons), (options.pythons[0], f"git+{ROOT.as_uri()}")]
         for number, (version, source) in enumerate(sources if options.only != "wheels" else ()):
             program = installed(version, source, directory / f"environment-{number}")
@@ -160,15 +216,17 @@ def check(options: argparse.Namespace) -> None:
         try:
             wheels(["--no-deps", *requirements(wheel, NEXT)], NEXT, "Linux, x86-64", directory)
         except BenchmarkError as error:
-            say(f"Python {NEXT} cannot be supported yet: {str(error).splitlines()[-1]}")
+            say(f"The server cannot run on Python {NEXT} yet: {str(error).splitlines()[-1]}")
         else:
-            say(f"Python {NEXT} has all wheels by now: run this check with it, and put it into .python-version")
+            say(
+                f"Python {NEXT} has all wheels by now: put it into .python-version and pyproject.toml, and run this check"
+            )
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("pythons", nargs="*", default=[VERSION], help="versions of Python")
-    parser.add_argument("--only", choices=("nodes", "wheels"))
+    parser.add_argument("--only", choices=("client", "nodes", "wheels"))
     options = parser.parse_args()
     return servers.run_to_the_end(lambda: check(options))
 
