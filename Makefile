@@ -56,7 +56,7 @@ help:
 	@echo "make task-queues  Celery, dramatiq, RQ and BullMQ while nodes fail; ARGS='--only rq' chooses"
 	@echo "make telegraf-check  whether InfluxDB takes all that Telegraf's Redis input reads from nodes"
 	@echo "make redis-suite REDIS_SOURCE=FOLDER   Redis's own tests, from the source of Redis 7.2.6"
-	@echo "make install-checks  the installation from wheels and from a git URL; needs micromamba"
+	@echo "make install-checks  the installation of everything and of the client alone, from wheels and from a git URL; needs micromamba"
 	@echo "make upgrade-check  five nodes are upgraded from the last release, one by one and under load (about three minutes); also with ARGS='--processes 2 --tls --passwords hashes'"
 	@echo "make release-fixture RELEASE=COMMIT   has a release write the data that the tests of upgrades open"
 	@echo "make deploy-checks  the files in deploy/, in network namespaces; needs root and micromamba (about ten minutes)"
@@ -243,8 +243,9 @@ docs: setup
 $(SITE_TOOLS)/bin/python:
 	@scripts/make-venv $(SITE_TOOLS) $(PYTHON)
 
-$(SITE_TOOLS)/.setup: constraints.txt | $(SITE_TOOLS)/bin/python
-	@$(SITE_TOOLS)/bin/python scripts/install.py sphinx myst-parser furo
+# Sphinx imports the client for its reference, hence hiredis.
+$(SITE_TOOLS)/.setup: Makefile constraints.txt | $(SITE_TOOLS)/bin/python
+	@$(SITE_TOOLS)/bin/python scripts/install.py sphinx myst-parser furo hiredis
 	@touch $@
 
 $(SITE_TOOLS)/mermaid-$(MERMAID).tgz: | $(SITE_TOOLS)/bin/python

@@ -2,18 +2,22 @@
 
 The pages have no markup of Sphinx. The README is the home page, and its section "Read on" gives the navigation.
 A link to a file that is not a page, such as an example program, leads to a copy of that file in the site.
+client_reference.py adds the classes of the Python client to their page.
 """
 
 import posixpath
 import re
 import shutil
+import sys
 from pathlib import Path
 
 from pygments.lexers.special import TextLexer
 from sphinx.application import Sphinx
 
+sys.path[:0] = [str(Path(__file__).parent), str(Path(__file__).parents[2] / "src")]
+
 project = html_title = "Ringwise"
-extensions = ["myst_parser"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "client_reference"]
 root_doc = "README"
 include_patterns = ["*.md", "docs", "docs/**", "checks", "checks/README.md", "examples", "examples/README.md"]
 include_patterns += ["tests", "tests/traps.md"]
@@ -21,6 +25,12 @@ myst_heading_anchors = 6  # as code hosts make them
 highlight_language = "text"
 smartquotes = False  # it would turn the two hyphens of an option into a dash
 suppress_warnings = ["misc.highlighting_failure"]  # such a block is still shown, with fewer colours
+
+autodoc_member_order = "bysource"
+add_module_names = False
+python_use_unqualified_type_names = True
+python_maximum_signature_line_length = 80  # a longer signature has one parameter on each line
+toc_object_entries_show_parents = "hide"
 
 html_theme = "furo"
 html_static_path = ["static", "../../build/site-tools/static"]  # the Makefile puts Mermaid into the second
