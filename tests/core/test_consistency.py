@@ -45,6 +45,12 @@ def test_anything_else_is_refused_with_the_choices(text: bytes) -> None:
         Level.parse(text)
 
 
+@pytest.mark.parametrize("text", [b"eventual", b"EVENTUAL", b"r=eventual,w=all", b"r=2,w=eventual"])
+def test_eventual_is_one_and_has_its_name_for_peers(text: bytes) -> None:
+    assert Level.parse(text) == Level.parse(text.lower().replace(b"eventual", b"one"))
+    assert Level.of(b"eventual", b"all").name == "r=one,w=all"
+
+
 def test_more_owners_than_there_are_is_refused() -> None:
     with pytest.raises(ImpossibleLevel, match="r=1,w=4 needs 4 owners and the key has 3"):
         Level.parse(b"r=1,w=4").check(3)

@@ -36,13 +36,13 @@ def keys_in(engine):
 class Site:
     """A store with its flushed data. It does what a node does with a new document."""
 
-    def __init__(self, path, document, minutes):
+    def __init__(self, path, document, minutes, level):
         self.errors, self.document, self.directory = [], document, path / "flushed"
         self.worker, own = (ThreadWorker(asyncio.get_running_loop(), lambda: None, self.errors.append, 1) for _ in "ab")
         self.disk, self.engine = OsDisk(path), Engines(path)
         self.store = Store(self.disk, self.engine, self.worker)
         self.flushed = FlushedData(
-            Settings(path, undo_minutes=minutes), b"node 1", self.store, self.engine, own, lambda: None
+            Settings(path, undo_minutes=minutes, level=level), b"node 1", self.store, self.engine, own, lambda: None
         )
         self._tell_store()
         self.flushed.resume(document.epoch)
@@ -86,8 +86,8 @@ def document():
 @pytest.fixture
 def running(tmp_path, document):
     @asynccontextmanager
-    async def start(present=document, minutes=360):
-        site = Site(tmp_path, present, minutes)
+    async def start(present=document, minutes=360, level=""):
+        site = Site(tmp_path, present, minutes, level)
         try:
             async with asyncio.timeout(90):
                 yield site
@@ -111,6 +111,16 @@ def test_a_copy_has_the_rows_the_late_writes_and_the_votes_and_no_other_bucket(r
             assert await site.kept(site.flush()) == {b"mine", late, STEPS + b"lane"}
             await site.settle()
             assert keys_in(site.engine) & {b"mine", b"theirs"} == {b"theirs"}
+
+    asyncio.run(scene())
+
+
+def test_a_note_names_the_level_as_earlier_versions_know_it(running):
+    async def scene():
+        async with running(level="eventual") as site:
+            site.write(b"k")
+            epoch = site.flush()
+            assert site.flushed.notes[epoch].level == "one"
 
     asyncio.run(scene())
 

@@ -100,8 +100,8 @@ def _rules[F: Callable[..., object]](command: F) -> F:
         click.option("--w", help="The default consistency level of writes. It takes the same values as --r."),
         click.option(
             "--r",
-            help="The default consistency level of reads: one, quorum, all, strong, or a number of copies. 'default' "
-            "removes the setting.",
+            help="The default consistency level of reads: one (or eventual), quorum, all, strong, or a number of copies. "
+            "'default' removes the setting.",
         ),
         click.option(
             "--home",

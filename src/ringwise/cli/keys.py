@@ -25,7 +25,7 @@ _level = click.option(
     "--level",
     default="",
     metavar="LEVEL",
-    help="The consistency level: one, quorum, all, strong, linearizable, or r=<n>,w=<n>.",
+    help="The consistency level: one (or eventual), quorum, all, strong, linearizable, or r=<n>,w=<n>.",
 )
 
 

@@ -8,6 +8,8 @@
 | `strong` | majority | majority | yes: reads never go back (R3)   |
 | `r=,w=`  | number   | number   | no; a missing number is that of `quorum` |
 
+`eventual` is another name of `one`. Nodes neither store nor send it, since earlier versions do not know it (`canonical`).
+
 These count the owners of all data centres together. `local_one`, `local_quorum` and `local_strong` count only those in the data
 centre of the coordinator, and `each_quorum` needs a majority in every one (R10).
 
@@ -36,6 +38,12 @@ EVERYWHERE, LOCAL, EACH, NEAR = range(4)
 
 _COUNT = rb"((?:local_)?(?:one|quorum|strong)|each_quorum|all|[1-9][0-9]?)"
 _R_AND_W = re.compile(rb"(r|w)=%b(?:,(?!\1)(r|w)=%b)?" % (_COUNT, _COUNT))
+_WORD = re.compile(rb"\w+")
+
+
+def canonical(text: bytes) -> bytes:
+    """Returns the text of a level in lower case, with each level in it under its own name: `r=Eventual,w=2` gives `r=one,w=2`."""
+    return _WORD.sub(lambda word: LEVELS[word[0]].name.encode() if word[0] in LEVELS else word[0], text.lower())
 
 
 def needed(count: int, n: int) -> int:
@@ -89,7 +97,7 @@ class Level(msgspec.Struct, frozen=True):
         level = LEVELS.get(text)
         if level is not None:
             return level
-        match = _R_AND_W.fullmatch(text)
+        match = _R_AND_W.fullmatch(canonical(text))
         counts = {match[1]: match[2], match[3]: match[4]} if match else {}
         r = counts.get(b"r", b"")
         w = counts.get(b"w", b"")
@@ -110,7 +118,7 @@ class Level(msgspec.Struct, frozen=True):
         reads, writes = (cls.parse(text if not text.isdigit() else b"r=%b,w=%b" % (text, text)) for text in (r, w))
         if reads == writes:
             return reads
-        name = f"r={r.decode()},w={w.decode()}".lower()
+        name = canonical(b"r=%b,w=%b" % (r, w)).decode()
         if reads.linearizable or writes.linearizable:  # an order of all operations has no halves
             raise UnknownLevel(name)
         sloppy = reads.sloppy and writes.sloppy
@@ -248,4 +256,4 @@ _RAISED = {level.name.encode(): level for level in (RAISED_QUORUM, RAISED_LOCAL_
 LEVELS = {
     level.name.encode(): level
     for level in (ONE, QUORUM, ALL, STRONG, LINEARIZABLE, LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG, EACH_QUORUM)
-}
+} | {b"eventual": ONE}

@@ -396,7 +396,7 @@ class UnknownLevel(Refused):
     def __init__(self, text: str) -> None:
         super().__init__(
             f"unknown consistency level {text!r}; use one, quorum, all, strong, linearizable, or r=<n>,w=<n>; "
-            "for data centres: local_one, local_quorum, local_strong, each_quorum"
+            "eventual is one; for data centres: local_one, local_quorum, local_strong, each_quorum"
         )
 
 

@@ -23,6 +23,7 @@ from pathlib import Path
 from msgspec import structs
 
 from ringwise.core.cluster.document import Document, NodeId
+from ringwise.core.consistency import canonical
 from ringwise.core.data.keys import BucketIncarnation, is_memory_row
 from ringwise.core.errors import Refused
 from ringwise.core.keyspace.full_disks import Space
@@ -80,7 +81,7 @@ class FlushedData:
         self._directory = settings.data_dir.absolute() / DIRECTORY
         self._keep_ms = settings.undo_minutes * 60_000
         self._node = node
-        self._level = settings.level
+        self._level = canonical(settings.level.encode()).decode()
         self._store = store
         self._engine = engine
         self._worker = worker

@@ -39,6 +39,7 @@ from ringwise.client.errors import (
 )
 from ringwise.client.pipeline import batches
 from ringwise.core.cluster.bucket_rules import copies_decided_by
+from ringwise.core.consistency import canonical
 from ringwise.core.errors import START_MEMBERS
 from ringwise.core.operations.internal_keys import TEMPORARY, is_temporary
 from ringwise.core.operations.saved_values import SavedPart
@@ -68,7 +69,7 @@ class Cluster:
         """
         self._node = node
         self._warn = warn
-        self._level = level
+        self._level = canonical(level.encode()).decode()
         self._buckets = {each["bucket"]: each for each in node.json("RW.BUCKET", "LIST", timeout_s=DECISION_TIMEOUT_S)}
         self._addresses = [f"[{node.host}]:{node.port}", *node.json("RW.MEMBERS", timeout_s=DECISION_TIMEOUT_S)]
         settings = node.json("CONFIG", "GET", "rw.*", timeout_s=DECISION_TIMEOUT_S)

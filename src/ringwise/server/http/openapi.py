@@ -179,7 +179,7 @@ def _parameters(config: NodeConfig, owners_max: int, context: _Schema) -> _Schem
     return {
         "Key": _parameter("path", "key", _ref("schemas", "Key"), key, required=True, example="greeting"),
         "Bucket": _parameter("path", "bucket", _STRING | label, bucket, required=True, example="3"),
-        "Consistency": _parameter("header", "Consistency", {"enum": ["eventual", *map(bytes.decode, LEVELS)]}, levels),
+        "Consistency": _parameter("header", "Consistency", {"enum": [*map(bytes.decode, LEVELS)]}, levels),
         "R": _parameter("header", "R", count, "Owners that must answer a read; overrides Consistency"),
         "W": _parameter("header", "W", count, "Owners that must store a write; overrides Consistency"),
         "If-None-Match": _parameter("header", "If-None-Match", _STRING, "An ETag you have: 304 if it is still current"),

@@ -7,7 +7,7 @@ import re
 from collections.abc import Sequence
 
 from ringwise.core.config import NodeConfig
-from ringwise.core.consistency import ONE, Level
+from ringwise.core.consistency import Level
 from ringwise.core.data.causal_context import Context
 from ringwise.core.errors import Failure
 from ringwise.server.execute.arguments import CONTENT_TYPE_BYTES_MAX
@@ -80,7 +80,7 @@ def level_of(request: Request, node: Node) -> Level:
     if not counts and "Consistency" not in request.headers:
         return node.bucket.level or default_level(node)
     name = request.headers.get("Consistency", default_level(node).name).strip().lower()
-    level = ONE if name == "eventual" else _level(name)
+    level = _level(name)
     return _level(",".join(f"{which.lower()}={count}" for which, count in counts.items())) if counts else level
 
 

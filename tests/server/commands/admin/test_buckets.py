@@ -46,6 +46,14 @@ def test_a_name_that_was_not_created(client: Client) -> None:
     )
 
 
+def test_eventual_is_a_level_and_is_stored_as_one(client: Client) -> None:
+    rules = client("RW.BUCKET", "CREATE", "cache", "LEVEL", "Eventual")
+    assert (rules[b"r"], rules[b"w"]) == (b"one", b"one")
+    assert client("RW.AT", "eventual", "GET", "k") is None
+    assert client("RW.CONSISTENCY", "eventual") == b"OK"
+    assert client("RW.CONSISTENCY") == b"one"
+
+
 def test_a_bucket_is_created_used_changed_and_dropped(client: Client) -> None:
     rules = client("RW.BUCKET", "CREATE", "sessions", "R", "one", "W", "2", "TTL", "60")
     assert rules == {

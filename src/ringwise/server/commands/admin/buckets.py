@@ -16,7 +16,7 @@ from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Docume
 from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.paxos import Change
 from ringwise.core.cluster.ring import is_grouped
-from ringwise.core.consistency import ALL
+from ringwise.core.consistency import ALL, canonical
 from ringwise.core.errors import NoSuchBucket, QuorumNotReached, Refused
 from ringwise.core.fibers import wait
 from ringwise.core.keyspace.key_counts import BucketKeys
@@ -148,7 +148,7 @@ def _settings(call: Call, words: Sequence[bytes]) -> Settings:
     rules = _Rules.of(call, words)
     values = {name: value for name, value in vars(rules).items() if name in Settings.__struct_fields__}
     for names, text in rules.levels:
-        values |= dict.fromkeys(names, "" if text.lower() == b"default" else printable(text.lower()))
+        values |= dict.fromkeys(names, "" if text.lower() == b"default" else printable(canonical(text)))
     if rules.home is not None:
         home = datacenter_named(rules.home)
         n = rules.n or copies_in(document_of(call.node).replicas, home) or BucketRules().n
