@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import operator
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -22,6 +22,8 @@ TTL_S_MAX = 10_000_000_000  # some 300 years, as over HTTP; what is longer is a 
 TIMEOUT_S_MAX = 1_000_000  # some eleven days: what clocks of sockets, locks and event loops can all count to
 FLAGS_MAX = 2**32 - 1
 COUNT_MAX = 2**63 - 1
+NO_KEY = -2
+NO_EXPIRY = -1
 
 _SPECIAL = re.compile(rb"[*?\[\]\\]")
 
@@ -37,6 +39,8 @@ class Command[T]:
     write: bool
     read: Callable[[Any], T | errors.RingwiseError]
     idempotent: bool = False  # a write that counts once however often it is sent
+    wait: float = 0.0  # the seconds for which a healthy node may hold the reply back, as for BLPOP
+    queued: Sequence[Command[Any]] | None = None  # for an EXEC: the commands between MULTI and it
 
     def outcome(self, reply: object) -> T | errors.RingwiseError:
         """Returns the result that a reply stands for. For an error reply, it returns the matching exception without raising
@@ -63,6 +67,14 @@ def checked_timeout(seconds: float) -> float:
     _check_number(seconds, "timeout")
     if not -TIMEOUT_S_MAX <= seconds <= TIMEOUT_S_MAX:  # this refuses nan and infinity too
         raise ValueError(f"timeout is a number of seconds, at most {TIMEOUT_S_MAX}, not {seconds}")
+    return seconds
+
+
+def checked_interval(seconds: float) -> float:
+    """Returns `seconds` if it is a valid pause between two reads, and raises TypeError or ValueError otherwise."""
+    _check_number(seconds, "interval")
+    if not 0 < seconds <= TIMEOUT_S_MAX:
+        raise ValueError(f"interval is a number of seconds above 0 and at most {TIMEOUT_S_MAX}, not {seconds}")
     return seconds
 
 
@@ -107,13 +119,14 @@ def request[T](
     read: Callable[[Any], T | errors.RingwiseError],
     *,
     idempotent: bool = False,
+    wait: float = 0.0,
 ) -> Command[T]:
     """Builds a command from its arguments, with the prefix RW.AT if a consistency level is given. `read` turns its reply into
     the result.
     """
     if level is not None:
         arguments = (b"RW.AT", _text(level, "level"), *arguments)
-    return Command(pack(arguments), write, read, idempotent)
+    return Command(pack(arguments), write, read, idempotent, wait)
 
 
 def get(key: Text, level: str | None) -> Command[Reply | None]:
@@ -122,6 +135,20 @@ def get(key: Text, level: str | None) -> Command[Reply | None]:
 
 def exists(key: Text, level: str | None) -> Command[bool]:
     return request((b"EXISTS", as_bytes(key, "key")), level, False, bool)
+
+
+def ttl_ms(key: Text, level: str | None) -> Command[int]:
+    """Builds a PTTL, whose result may also be NO_KEY or NO_EXPIRY."""
+    return request((b"PTTL", as_bytes(key, "key")), level, False, int)
+
+
+def expire(key: Text, ttl: float, level: str | None) -> Command[bool]:
+    return request((b"PEXPIRE", as_bytes(key, "key"), milliseconds(ttl)), level, True, bool)
+
+
+def persist(key: Text, level: str | None) -> Command[bool]:
+    """Builds a PERSIST. Its result is False both for a missing key and for a key without a time to live."""
+    return request((b"PERSIST", as_bytes(key, "key")), level, True, bool)
 
 
 def put(
@@ -225,7 +252,7 @@ def _sibling(flat: list[Any]) -> Sibling:
         fields[b"value"],
         fields[b"version"].decode(),
         fields[b"stamp"],
-        None if ttl_ms == -1 else max(0, ttl_ms) / 1000,
+        None if ttl_ms == NO_EXPIRY else max(0, ttl_ms) / 1000,
         fields[b"type"].decode(),
         fields[b"flags"],
     )

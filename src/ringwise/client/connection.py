@@ -6,6 +6,8 @@ leaves the connection unusable, and the pool closes it. So a reply can only ever
 
 from __future__ import annotations
 
+import time
+from math import inf
 from typing import Any
 
 import hiredis
@@ -20,9 +22,11 @@ class ConnectionState:
     def __init__(self) -> None:
         self.usable = True
         self.greeted = False  # the node knows the password and the bucket
+        self.in_multi = False  # the node may queue the next request instead of running it
         self.sent = False  # bytes of the last requests may have reached the node
         self.replies: list[Any] = []  # the replies to the last requests, as far as they have arrived
         self._expected = 0
+        self._progress_at = -inf  # when the last reply arrived that is no error, while others were missing
         self._reader = hiredis.Reader()
 
     def _begin(self, expected: int) -> None:
@@ -33,6 +37,7 @@ class ConnectionState:
         self.sent = True
         self.replies = []
         self._expected = expected
+        self._progress_at = -inf
 
     def _feed(self, data: bytes) -> bool:
         """Parses received bytes into `replies`, and returns whether all expected replies have arrived.
@@ -40,6 +45,7 @@ class ConnectionState:
         Raises HiredisError for invalid bytes, and ConnectionAbortedError if more arrives than was asked for.
         """
         replies = self.replies
+        known = len(replies)
         reader = self._reader
         reader.feed(data)
         try:
@@ -48,6 +54,8 @@ class ConnectionState:
         except (TypeError, MemoryError) as error:  # a list as the key of a map, or an absurd length
             raise hiredis.ProtocolError(f"invalid reply: {error!r}") from error
         if len(replies) < self._expected:
+            if not all(isinstance(reply, hiredis.ReplyError) for reply in replies[known:]):
+                self._progress_at = time.monotonic()
             return False
         if len(replies) > self._expected or reader.has_data():
             raise ConnectionAbortedError("a reply that nobody had asked for")

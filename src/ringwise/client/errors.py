@@ -9,13 +9,14 @@
 | `WriteTimedOut`    | perhaps                | as `UnknownOutcome`; it is a `TimedOut` too            |
 | `StillConflicting` | siblings stand         | others kept writing: merge again later                 |
 | `LockTaken`        | no                     | wait longer for the lock, or do without                |
-| `PartialFailure`   | see `.errors`, by key  | by key, as above; `.results` holds what went well      |
+| `PartialFailure`   | see `.errors`          | for each, as above; `.results` holds what went well    |
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from ssl import SSLCertVerificationError
 
 
 class RingwiseError(Exception):
@@ -87,12 +88,17 @@ class LockTaken(RingwiseError):
 
 
 class PartialFailure(RingwiseError):
-    """Some keys of `get_many` or `put_many` failed: `errors` by key, and the `results` of the others."""
+    """Some parts of a call failed. `errors` has their errors, and `results` has the results of the others.
 
-    def __init__(self, results: Mapping[object, object], errors: Mapping[object, RingwiseError]) -> None:
+    Both are by key for `get_many` and `put_many`, and by the command's position, from 0, for `transaction`.
+    """
+
+    def __init__(
+        self, results: Mapping[object, object], errors: Mapping[object, RingwiseError], parts: str = "keys"
+    ) -> None:
         first = next(iter(errors))
         super().__init__(
-            f"{len(errors)} of {len(errors) + len(results)} keys failed, the first is {first!r}: {errors[first]}"
+            f"{len(errors)} of {len(errors) + len(results)} {parts} failed, the first is {first!r}: {errors[first]}"
         )
         self.results = dict(results)
         self.errors = dict(errors)
@@ -108,6 +114,12 @@ _BY_CODE: dict[str, type[RingwiseError]] = {
     "WRONGTYPE": InvalidRequest,
     "NOGROUP": InvalidRequest,
     "BUSYGROUP": InvalidRequest,
+    "BUSYKEY": InvalidRequest,
+    "CROSSSLOT": InvalidRequest,
+    "EXECABORT": InvalidRequest,
+    "NOSCRIPT": InvalidRequest,
+    "NOTBUSY": InvalidRequest,
+    "UNBLOCKED": Refused,
     "BADCONTEXT": BadContext,
     "OVERTAKEN": ContextOvertaken,
     "NOBUCKET": NoSuchBucket,
@@ -120,12 +132,18 @@ _BY_CODE: dict[str, type[RingwiseError]] = {
     "ERR": InvalidRequest,
     "NOPROTO": InvalidRequest,
 }
+_DISCARDED = "EXECABORT Transaction discarded because of: "  # another error reply follows
+_NO_ROOM = "ERR max number of clients reached"
 
 
 def of_reply(line: str, *, write: bool) -> RingwiseError:
     """Returns the exception for an error reply, by its first word. An unknown code in reply to a write gives UnknownOutcome,
     since the write may have been applied.
     """
+    if line == _NO_ROOM:
+        return Overloaded(line)
+    if line.startswith(_DISCARDED):
+        return _BY_CODE.get(line.removeprefix(_DISCARDED).partition(" ")[0], InvalidRequest)(line)
     unknown = UnknownOutcome if write else RingwiseError
     return _BY_CODE.get(line.partition(" ")[0], unknown)(line)
 
@@ -156,3 +174,8 @@ def after_write(what: str) -> Iterator[None]:
 def elsewhere_may_help(error: RingwiseError) -> bool:
     """Returns whether another node may accept a request that was refused with this error."""
     return isinstance(error, (QuorumNotReached, Overloaded, NotReady))
+
+
+def waiting_may_help(error: RingwiseError) -> bool:
+    """Returns whether a read that has failed with this error may succeed later, although nobody changes the client."""
+    return not isinstance(error, InvalidRequest) and not isinstance(error.__cause__, SSLCertVerificationError)

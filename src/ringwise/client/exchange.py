@@ -7,6 +7,7 @@
         exchange.answered(replies)                       # every request has its reply
         exchange.lost(replies, error, now, sent=...)     # the connection failed, or the time of the attempt is over
         exchange.unsent(error)                           # nothing can be sent, to any node
+        exchange.renew(now)                              # after any of the three
 
 Rules
 * A read that fails is sent to another node.
@@ -14,6 +15,7 @@ Rules
 * A write that was sent and not answered may have been applied. It is not sent again, unless it counts once however often it is
   sent (`Command.idempotent`). If that is not answered in time either, its outcome remains unknown.
 * Each node is asked once a round, for at most `ROUNDS` rounds with a pause between them, within the deadline.
+* With `patience`, an attempt in which a command succeeds renews the rounds, and puts the deadline that many seconds off.
 """
 
 from __future__ import annotations
@@ -36,7 +38,9 @@ class Exchange[T]:
     again.
     """
 
-    def __init__(self, commands: Sequence[Command[T]], routing: Routing, deadline: float) -> None:
+    def __init__(
+        self, commands: Sequence[Command[T]], routing: Routing, deadline: float, patience: float = 0.0
+    ) -> None:
         self.pending = list(range(len(commands)))
         self.outcomes: list[T | RingwiseError] = [RingwiseError("not asked")] * len(commands)
         self.address: Address = ("", 0)
@@ -44,7 +48,9 @@ class Exchange[T]:
         self._commands = commands
         self._routing = routing
         self._spread = routing.spread_reads and not any(command.write for command in commands)
-        self._deadline = deadline
+        self.deadline = deadline
+        self.patience = patience
+        self._has_progressed = False  # since the last `renew`
         self._tried: set[Address] = set()
         self._rounds = 0
         self._last: dict[int, RingwiseError] = {}  # why a pending command has not succeeded yet
@@ -62,7 +68,7 @@ class Exchange[T]:
             pause = self._routing.pause(self._rounds)
             self._tried.clear()
             address = self._routing.pick(now, self._tried, self._spread)
-        if address is None or self._rounds == ROUNDS or now + pause >= self._deadline:
+        if address is None or self._rounds == ROUNDS or now + pause >= self.deadline:
             self._give_up(now)
             return 0.0
         self._tried.add(address)
@@ -72,16 +78,29 @@ class Exchange[T]:
         first = self._commands[self.pending[0]]
         repeatable = not first.write or first.idempotent
         others = len(self._tried) < len(self._routing.addresses)
-        left = self._deadline - self._begun
-        self.attempt_deadline = self._begun + left / 2 if repeatable and others else self._deadline
+        left = self.deadline - self._begun
+        is_shared = repeatable and others and first.wait < left
+        self.attempt_deadline = self._begun + (left + first.wait) / 2 if is_shared else self.deadline
         return pause
+
+    def renew(self, now: float) -> None:
+        """Gives a call with `patience` its time and its rounds anew, if a command has succeeded in the last attempt."""
+        if self._has_progressed and self.patience > 0:
+            self.deadline = now + self.patience
+            self._rounds = 0
+        self._has_progressed = False
 
     @property
     def connect_deadline(self) -> float:
         """Returns the time by which the connection must be open: after half of the call's remaining time, so that another
         node can still be tried.
         """
-        return self._begun + (self._deadline - self._begun) / 2
+        return self._begun + (self.deadline - self._begun) / 2
+
+    @property
+    def queued(self) -> Sequence[Command[Any]] | None:
+        """Returns the commands of the transaction if the call is an EXEC, and otherwise None."""
+        return self._commands[0].queued
 
     def payload(self) -> bytes:
         if len(self.pending) == 1:
@@ -121,6 +140,7 @@ class Exchange[T]:
             elif not isinstance(self._last.get(index), (errors.Refused, errors.UnknownOutcome)):
                 kind = errors.TimedOut if timed_out else errors.ConnectionFailed
                 self._last[index] = kind(f"{where}: {what}")
+                self._last[index].__cause__ = cause
             again.append(index)
         self.pending = again
 
@@ -147,6 +167,7 @@ class Exchange[T]:
             unknown = earlier if isinstance(earlier, errors.UnknownOutcome) else None
             if not isinstance(outcome, RingwiseError):
                 self.outcomes[index] = outcome
+                self._has_progressed = True
                 continue
             is_safe_to_repeat = command.idempotent and isinstance(outcome, errors.UnknownOutcome)
             if errors.elsewhere_may_help(outcome) or is_safe_to_repeat:

@@ -25,7 +25,8 @@ def add(
 
 
 def read(key: bytes, after: str, count: int, wait: float, level: str | None) -> Command[list[StreamEntry]]:
-    return request((b"XREAD", *_reading(key, after, count, wait)), level, False, _of_first_stream)
+    arguments = (b"XREAD", *_reading(key, after, count, wait))
+    return request(arguments, level, False, _of_first_stream, wait=max(0.0, wait))
 
 
 def size(key: bytes, level: str | None) -> Command[int]:

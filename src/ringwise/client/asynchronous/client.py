@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Self, Unpack
 
 import hiredis
 
-from ringwise.client import commands
+from ringwise.client import commands, redis_commands
 from ringwise.client.access import Access, AccessOptions
+from ringwise.client.asynchronous.catalog import AsyncCatalog
 from ringwise.client.asynchronous.handles import (
     AsyncCounter,
     AsyncLeaderboard,
@@ -22,14 +23,18 @@ from ringwise.client.asynchronous.handles import (
 )
 from ringwise.client.asynchronous.lock import AsyncKeyLock
 from ringwise.client.asynchronous.pool import AsyncPool
+from ringwise.client.asynchronous.watch import states
 from ringwise.client.backends.asynchronous import MAX_CONNECTIONS, Connection, current_owner, sleep
 from ringwise.client.commands import Command, Text
 from ringwise.client.errors import ContextOvertaken, RingwiseError, StillConflicting, after_write
 from ringwise.client.exchange import Exchange
 from ringwise.client.key_hashing import StoredKey, stored_key
 from ringwise.client.pipeline import MERGES_MAX, batches, merged_reply, results_by_key, single_result
+from ringwise.client.redis_commands import Word
 from ringwise.client.results import Reply, Sibling, Written
 from ringwise.client.routing import Address, Routing
+
+type Replies = list[Any]  # in the class, `list` is a method
 
 MERGED = "a merged value was written"
 
@@ -37,7 +42,8 @@ MERGED = "a merged value was written"
 class AsyncClient:
     """A client that uses a cluster through any of its nodes. Threads or tasks may share one client; see docs/use/python.md.
 
-    * `timeout` is the seconds that a whole call may take, including the tries on other nodes.
+    * `timeout` is the seconds that a whole call may take, including the tries on other nodes. For `get_many` and
+      `put_many`, it is the seconds without progress.
     * `level` is the default consistency level. None leaves the choice to the bucket or the node.
     * `bucket` is the name of the bucket that has the keys, or its number from 0 to 15.
     * `spread_reads` sends each read to a random member in the data centre of the node that gets the writes.
@@ -64,6 +70,7 @@ class AsyncClient:
         self._routing = Routing(self._access.addresses, random.Random(), spread_reads)
         self._max_connections = commands.checked_count(max_connections, "max_connections", 1)
         self._pool = AsyncPool(self._max_connections, self._access.tls)
+        self._catalog = AsyncCatalog(self._one, hash_keys)
 
     def bucket(self, bucket: str | int) -> AsyncClient:
         """Returns a client with these settings for another bucket. The new client has its own connections, so close it too."""
@@ -162,20 +169,84 @@ class AsyncClient:
         return await self._one(commands.exists(self._stored(key), level or self._level), timeout)
 
     async def ttl(self, key: Text, *, level: str | None = None, timeout: float | None = None) -> float | None:
-        """Returns the seconds until the newest sibling expires, or None if it never does. Raises `KeyError` if the key does
-        not exist.
+        """Returns the seconds until a key of any type expires, or None if it never does. If the key has siblings, the newest
+        counts. Raises `KeyError` if the key does not exist.
         """
-        reply = await self.get(key, level=level, timeout=timeout)
-        if reply is None:
+        ttl_ms = await self._one(commands.ttl_ms(self._stored(key), level or self._level), timeout)
+        if ttl_ms == commands.NO_KEY:
             raise KeyError(key)
-        return reply.ttl
+        return None if ttl_ms == commands.NO_EXPIRY else ttl_ms / 1000
+
+    async def expire(self, key: Text, ttl: float, *, level: str | None = None, timeout: float | None = None) -> bool:
+        """Lets a key of any type expire `ttl` seconds from now, and returns whether the key exists. Its value stays."""
+        return await self._one(commands.expire(self._stored(key), ttl, level or self._level), timeout)
+
+    async def persist(self, key: Text, *, level: str | None = None, timeout: float | None = None) -> bool:
+        """Removes the time to live of a key of any type, if it has one, and returns whether the key exists."""
+        deadline = self._deadline(timeout)
+        if await self._one(commands.persist(self._stored(key), level or self._level), timeout):
+            return True
+        return await self.exists(key, level=level, timeout=deadline - time.monotonic())
+
+    def watch(
+        self, key: Text, *, interval: float = 1.0, level: str | None = None, timeout: float | None = None
+    ) -> AsyncGenerator[Reply | None]:
+        """Yields the state of a key as `get` returns it: first the present one, and then a new one whenever the key has
+        changed. None means that the key is missing, deleted or expired.
+
+        It reads the whole key every `interval` seconds, and compares versions. So it may skip a short-lived state, but never
+        the last one. A new time to live is a change; one that merely runs down is not. At the levels `strong`, `all` and
+        `linearizable`, it never goes back to an older state. At the others, it may do so where `get` may.
+
+        `timeout` applies to each read. While the cluster does not answer, the watch keeps trying, and logs one warning to the
+        logger `ringwise.client`. It raises the errors that waiting cannot mend: `InvalidRequest` with its subclasses, and
+        `ConnectionFailed` for a certificate that the client does not trust. It raises ValueError once the client is closed.
+        """
+        read = commands.get(self._stored(key), level or self._level)
+        return states(self._one, key, read, commands.checked_interval(interval), timeout)
+
+    async def execute(self, *words: Word, level: str | None = None, timeout: float | None = None) -> Any:
+        """Sends a Redis command, such as `execute("SETBIT", "seen", 7, 1)`, and returns its reply in RESP2: bytes, an int,
+        None, or a list of these. Each word is a str, bytes, an int or a float.
+
+        A read is repeated at another node if one fails. A command that may write is not, and raises `UnknownOutcome` if it
+        was sent but not answered. A script that ends with an error keeps its earlier changes, whichever error is raised.
+
+        `level` applies to commands on keys. The time for which a command such as BLPOP blocks is added to `timeout`. With
+        `hash_keys`, the keys among the words are hashed, but patterns are not, and replies have the stored names.
+
+        Raises ValueError for a command that would block for ever, or that belongs to one connection, such as SELECT, MULTI
+        or SUBSCRIBE. The user needs the right to run COMMAND, with which the client learns what a command does.
+        """
+        line = redis_commands.checked_line(words)
+        wait = redis_commands.wait_of(line)
+        deadline = self._deadline(timeout)
+        command = await self._catalog.command(line, level or self._level, deadline, wait)
+        return single_result(await self._run([command], deadline + wait))
+
+    async def transaction(
+        self, *lines: Sequence[Word], level: str | None = None, timeout: float | None = None
+    ) -> Replies:
+        """Runs Redis commands in one MULTI, and returns the list of their replies:
+        `transaction(("DECRBY", "ann", 10), ("INCRBY", "bob", 10))`. Words, replies and failover are those of `execute`, but
+        no command blocks. At a level without a majority, such as `eventual`, the node may run it in atomic pieces.
+
+        If the node refuses the transaction, or refuses to queue a command, that error is raised, and nothing has run. If a
+        command fails while it runs, the others take effect, as in Redis. The call then raises `PartialFailure`, which has
+        the errors and the other replies by position.
+        """
+        checked = [redis_commands.checked_line(words) for words in lines]
+        deadline = self._deadline(timeout)
+        queued = [await self._catalog.command(line, level or self._level, deadline) for line in checked]
+        return single_result(await self._run([redis_commands.transaction(queued)], deadline))
 
     async def get_many[K: (str, bytes)](
         self, keys: Iterable[K], *, level: str | None = None, timeout: float | None = None
     ) -> dict[K, Reply | None]:
         """Reads many keys in a pipeline, and returns the reply for each key, which is None if the key does not exist.
 
-        If some reads fail, it raises `PartialFailure`, which has the errors and the other results by key.
+        `timeout` bounds the time without a successful read, so there may be any number of keys. If some reads fail, it raises
+        `PartialFailure`, which has the errors and the other results by key.
         """
         requests = {key: commands.get(self._stored(key), level or self._level) for key in keys}
         return await self._many(requests, timeout)
@@ -190,7 +261,8 @@ class AsyncClient:
     ) -> dict[K, Written]:
         """Writes many values in a pipeline, and returns the result for each key.
 
-        Each write succeeds or fails by itself. Raises `PartialFailure` if some fail.
+        `timeout` bounds the time without a successful write, so there may be any number of keys. Each write succeeds or fails
+        by itself. Raises `PartialFailure` if some fail.
         """
         requests = {
             key: commands.put(self._stored(key), value, level or self._level, ttl=ttl) for key, value in items.items()
@@ -275,17 +347,19 @@ class AsyncClient:
 
     async def _many[K: (str, bytes), T](self, requests: dict[K, Command[T]], timeout: float | None) -> dict[K, T]:
         deadline = self._deadline(timeout)
+        patience = self._timeout if timeout is None else timeout
         outcomes: list[T | RingwiseError] = []
         for batch in batches(list(requests.values())):
-            exchange = await self._run(batch, deadline)
+            exchange = await self._run(batch, deadline, patience)
+            deadline = exchange.deadline
             outcomes += exchange.outcomes
         return results_by_key(list(requests), outcomes)
 
-    async def _run[T](self, batch: Sequence[Command[T]], deadline: float) -> Exchange[T]:
+    async def _run[T](self, batch: Sequence[Command[T]], deadline: float, patience: float = 0.0) -> Exchange[T]:
         """Sends the commands, to several nodes in turn if necessary, until each has an outcome. Returns the exchange that has
-        the outcomes.
+        the outcomes. Each success puts the deadline `patience` seconds off.
         """
-        exchange = Exchange(batch, self._routing, deadline)
+        exchange = Exchange(batch, self._routing, deadline, patience)
         while exchange.pending:
             pause = exchange.begin(time.monotonic())
             if not exchange.pending:
@@ -293,6 +367,7 @@ class AsyncClient:
             if pause:
                 await sleep(pause)
             await self._attempt(exchange)
+            exchange.renew(time.monotonic())
         return exchange
 
     async def _attempt[T](self, exchange: Exchange[T]) -> None:
@@ -308,9 +383,14 @@ class AsyncClient:
             connection = await pool.acquire(address, deadline, exchange.connect_deadline)
             await self._greet(connection, deadline)
             await self._learn_members(address, connection, deadline)
+            if exchange.queued is not None and (refusal := await self._queue(connection, exchange.queued, exchange)):
+                exchange.answered([refusal])
+                return
             connection.sent = False
             prepared = True
-            replies = await connection.exchange(exchange.payload(), len(exchange.pending), deadline)
+            replies = await connection.exchange(exchange.payload(), len(exchange.pending), deadline, exchange.patience)
+            if isinstance(replies[0], list):  # A refused EXEC may have left its MULTI open.
+                connection.in_multi = False
         except RingwiseError as error:
             exchange.unsent(error)
         except (OSError, hiredis.HiredisError) as error:
@@ -323,6 +403,23 @@ class AsyncClient:
         finally:
             if connection is not None:
                 pool.release(address, connection)
+
+    async def _queue[T](
+        self, connection: Connection, queued: Sequence[Command[Any]], exchange: Exchange[T]
+    ) -> hiredis.ReplyError | None:
+        """Sends MULTI and then the commands, and returns the first refusal, or None if all are queued.
+
+        The commands wait for the reply to MULTI, or they would run singly if it is refused. EXEC waits for theirs, so a node
+        that fails until then has applied nothing.
+        """
+        connection.in_multi = True
+        replies = await connection.exchange(redis_commands.MULTI, 1, exchange.connect_deadline)
+        for batch in batches(queued):
+            if redis_commands.first_error(replies):
+                break
+            payload = b"".join(command.wire for command in batch)
+            replies = await connection.exchange(payload, len(batch), exchange.attempt_deadline)
+        return redis_commands.first_error(replies)
 
     def _current_pool(self) -> AsyncPool:
         """Returns the pool of connections, after replacing it if it belongs to another event loop or process."""

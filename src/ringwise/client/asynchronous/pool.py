@@ -50,11 +50,11 @@ class AsyncPool:
             raise
 
     def release(self, address: Address, connection: Connection) -> None:
-        """Takes a connection back for later calls. It is closed instead if its call ended before the last reply, or if the
-        pool is closed.
+        """Takes a connection back for later calls. It is closed instead if its call ended before the last reply or inside a
+        MULTI, or if the pool is closed.
         """
         with self._lock:
-            if connection.usable and not self.closed:
+            if connection.usable and not connection.in_multi and not self.closed:
                 self._idle.setdefault(address, []).append(connection)
             else:
                 connection.close()

@@ -44,6 +44,7 @@ class Connection(ConnectionState, asyncio.Protocol):
         super().__init__()
         self._loop = loop
         self._waiter: asyncio.Future[None] | None = None
+        self._timer: asyncio.TimerHandle  # ends the present exchange
         self._transport: asyncio.Transport | None = None
         self._closed: asyncio.Future[None] = loop.create_future()
 
@@ -62,9 +63,10 @@ class Connection(ConnectionState, asyncio.Protocol):
             raise
         return connection
 
-    async def exchange(self, payload: bytes, count: int, deadline: float) -> list[Any]:
+    async def exchange(self, payload: bytes, count: int, deadline: float, patience: float = 0.0) -> list[Any]:
         """Sends the `count` requests in `payload`, and returns their replies.
 
+        Each reply that is no error puts the deadline off, so that at least `patience` seconds are left.
         Raises OSError if the connection fails or the deadline passes, and HiredisError for an invalid reply.
         """
         left = deadline - time.monotonic()
@@ -75,12 +77,12 @@ class Connection(ConnectionState, asyncio.Protocol):
         self._begin(count)
         waiter = self._waiter = self._loop.create_future()
         self._transport.write(payload)
-        timer = self._loop.call_later(left, self._expire, waiter)
+        self._timer = self._loop.call_later(left, self._expire, waiter, patience)
         try:
             await waiter
             return self.replies
         finally:
-            timer.cancel()
+            self._timer.cancel()
 
     def reusable(self) -> bool:
         """Returns whether this idle connection is still open."""
@@ -122,8 +124,10 @@ class Connection(ConnectionState, asyncio.Protocol):
         if not self._closed.done():
             self._closed.set_result(None)
 
-    def _expire(self, waiter: asyncio.Future[None]) -> None:
-        if not waiter.done():
+    def _expire(self, waiter: asyncio.Future[None], patience: float) -> None:
+        if (left := self._progress_at + patience - time.monotonic()) > 0:
+            self._timer = self._loop.call_later(left, self._expire, waiter, patience)
+        elif not waiter.done():
             waiter.set_exception(TimeoutError("timed out"))
 
     def _fail(self, error: Exception) -> None:

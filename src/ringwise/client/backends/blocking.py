@@ -45,15 +45,16 @@ class Connection(ConnectionState):
         opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return cls(opened if tls is None else tls.wrap_socket(opened, server_hostname=address[0]))
 
-    def exchange(self, payload: bytes, count: int, deadline: float) -> list[Any]:
+    def exchange(self, payload: bytes, count: int, deadline: float, patience: float = 0.0) -> list[Any]:
         """Sends the `count` requests in `payload`, and returns their replies.
 
+        Each reply that is no error puts the deadline off, so that at least `patience` seconds are left.
         Raises OSError if the connection fails or the deadline passes, and HiredisError for an invalid reply.
         """
         self._socket.settimeout(_left(deadline))
         self._begin(count)
         self._socket.sendall(payload)
-        while not self._feed(self._receive(deadline)):
+        while not self._feed(self._receive(max(deadline, self._progress_at + patience))):
             pass
         return self.replies
 
