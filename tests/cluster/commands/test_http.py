@@ -219,3 +219,16 @@ def test_an_unknown_outcome_is_told_as_such(cluster: Cluster) -> None:
         assert (status, told["error"], told["outcome"]) == (504, "unknown_outcome", "unknown")
     finally:
         os.kill(frozen, signal.SIGCONT)
+
+
+@pytest.mark.parametrize("second", ["*", "the ETag"])
+def test_all_lines_of_a_condition_count(shared: Cluster, second: str) -> None:
+    etag = ask(shared, 1, "PUT", KEY + "lines", {"value": "old"})[1]["etag"]
+    with connected(shared) as client:
+        client.putrequest("PUT", KEY + "lines")
+        client.putheader("If-None-Match", 'W/"other"')
+        client.putheader("if-none-match", "*" if second == "*" else etag)
+        client.putheader("Content-Length", "3")
+        client.endheaders(b"new")
+        assert client.getresponse().status == 412
+    assert ask(shared, 2, "GET", KEY + "lines")[2]["value"] == "old"

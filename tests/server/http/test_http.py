@@ -29,8 +29,9 @@ from ringwise.core.errors import (
 )
 from ringwise.core.sink import NULL_SINK
 from ringwise.server.http.bodies import LIST_LIMIT_MAX
+from ringwise.server.http.conditions import matches
 from ringwise.server.http.message import Refusal
-from ringwise.server.http.parse import accepts, matches, percent_decoded, query_of
+from ringwise.server.http.parse import accepts, percent_decoded, query_of
 from ringwise.server.http.values import batch_key
 
 KEY = "/api/v1/kv/"

@@ -17,6 +17,7 @@ from ringwise.core.gossip.readiness import SETTLED, Readiness
 from ringwise.server.access.rights import Rights
 from ringwise.server.http import batch, keys, live
 from ringwise.server.http.bodies import Health, Ready
+from ringwise.server.http.conditions import check_headers
 from ringwise.server.http.message import (
     JSON,
     METRICS_TYPE,
@@ -37,6 +38,8 @@ from ringwise.server.http.routes import ABOUT_KEYS, BUCKETS, KEY, KEYS, ROUTES, 
 from ringwise.server.http.values import FORM
 
 Handler: TypeAlias = Callable[[Operations, Request], Awaitable[Answer]]
+
+ENVELOPE_BYTES_MAX = 128 * 1024  # of a JSON body without its value, which has room for the longest context
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +95,7 @@ class App:
 
     def match(self, method: str, target: str, headers: Mapping[str, str]) -> Match:
         """Finds the route and the handler of a request before its body is read. Raises Refusal if the path or the method is
-        unknown, or if the query or the announced body is invalid.
+        unknown, or if the query, a header or the announced body is invalid.
         """
         path, _, query = _origin_form(target).partition("#")[0].partition("?")
         bucket, inner = _bucket_of(path)
@@ -111,7 +114,10 @@ class App:
             allow = ", ".join(sorted(methods))
             raise Refusal(405, "method_not_allowed", f"this path supports {allow}", {"Allow": allow})
         request = Request(method, path, query_of(query), headers, key, bucket)
-        return Match(request, *methods[method], _body_limit(request, self._operations.node.config))
+        route, handler = methods[method]
+        if route.path.startswith(ABOUT_KEYS):
+            check_headers(request, route)
+        return Match(request, route, handler, _body_limit(request, self._operations.node.config))
 
     async def answer(self, match: Match, rights: Rights, has_given_up: Callable[[], bool] = lambda: False) -> Answer:
         """Runs the handler of a request with the rights of its user, and returns the answer. A failure becomes an error
@@ -190,9 +196,13 @@ def _origin_form(target: str) -> str:
 
 
 def _body_limit(request: Request, config: NodeConfig) -> int | None:
-    """Returns how many bytes the body of a request may have, or None if its method takes no body. Raises Refusal if the
+    """Returns how many bytes the body of a request may have, or None if it has none to read. Raises Refusal if the
     headers announce no body, a larger one, or an unsupported type or encoding.
     """
+    length = request.headers.get("Content-Length")
+    is_chunked = "Transfer-Encoding" in request.headers
+    if request.method == "DELETE":
+        return ENVELOPE_BYTES_MAX if is_chunked or length not in (None, "0") else None
     if request.method not in ("PUT", "POST"):
         return None
     name = request.header("Content-Type").partition(";")[0].strip().lower()
@@ -204,12 +214,10 @@ def _body_limit(request: Request, config: NodeConfig) -> int | None:
             raise Refusal(415, "unsupported_type", f"a batch is JSON; send Content-Type: {JSON}")
         limit = batch.BODY_BYTES_MAX
     elif name in (JSON, FORM) and not flag_of(request, "raw"):
-        # Base64 or escapes make a value longer, and a context may stand beside it.
-        limit = 2 * config.value_bytes_max + 128 * 1024
+        limit = 2 * config.value_bytes_max + ENVELOPE_BYTES_MAX  # Base64 or escapes make a value longer.
     else:
         limit = config.value_bytes_max
-    length = request.headers.get("Content-Length")
-    if length is None and "Transfer-Encoding" not in request.headers:
+    if length is None and not is_chunked:
         raise Refusal(411, "length_required", "there is no body; send one, with Content-Length (0 for an empty value)")
     if length is not None and length.isdigit() and int(length) > limit:
         raise body_too_large(limit)

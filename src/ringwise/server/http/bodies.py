@@ -30,7 +30,7 @@ BASE64_PATTERN = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$"
 Base64 = Annotated[str, _meta(contentEncoding="base64", pattern=BASE64_PATTERN)]
 ContextToken = Annotated[
     str,
-    _meta("The context of your read: the put then replaces exactly what that read returned", pattern=TOKEN_PATTERN),
+    _meta("The context of your read: the write then replaces exactly what that read returned", pattern=TOKEN_PATTERN),
 ]
 Count = Annotated[int, _meta(minimum=0)]
 # 7.0 is a whole number in JSON, too.
@@ -64,6 +64,13 @@ class Put(Struct, forbid_unknown_fields=True):
     if_current: IfCurrent = False
     version: Ignored | UnsetType = UNSET
     clock: Ignored | UnsetType = UNSET
+
+
+class Delete(Struct, forbid_unknown_fields=True):
+    """What a deletion may have in its body."""
+
+    context: ContextToken | UnsetType = UNSET
+    if_current: IfCurrent = False
 
 
 class Item(Put):
@@ -147,6 +154,7 @@ class ErrorDetails(TypedDict, total=False):
     limit_s: Annotated[float, _meta("The time, in seconds, in which a body has to arrive")]
     outcome: Literal["not_applied", "unknown"]
     item: Annotated[int, _meta("Of a batch: the position of the item that is wrong")]
+    context: Annotated[str, _meta("Of a missing key: for your next put")]
 
 
 class Error(ErrorDetails):

@@ -16,9 +16,8 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write, version_name
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.collection_json import COLLECTION_TYPES
-from ringwise.core.operations.strings import DELETE
 from ringwise.server.commands.keys.clock_text import clock_of
-from ringwise.server.commands.keys.versions import was_overtaken
+from ringwise.server.commands.keys.versions import knows_all, was_overtaken
 from ringwise.server.commands.keys.whole_values import is_of_large_collection, outlined_versions
 from ringwise.server.http.bodies import (
     CURSOR_MAX,
@@ -31,23 +30,20 @@ from ringwise.server.http.bodies import (
     Seen,
     Written,
 )
+from ringwise.server.http.conditions import IF_MATCH, IF_NONE_MATCH, has_conditions, is_met, not_met
 from ringwise.server.http.message import JSON, Answer, Refusal, Request, json_answer
 from ringwise.server.http.operations import Operations
 from ringwise.server.http.parse import (
     CONTEXT_HEADER,
     FLAGS_HEADER,
     accepts,
-    context_header,
-    context_of,
     flag_of,
-    has_conditions,
     key_of,
     level_of,
-    matches,
     natural_of,
     text_of,
 )
-from ringwise.server.http.values import key_json, ttl_s, version_json, write_of
+from ringwise.server.http.values import deletion_of, key_json, ttl_s, version_json, write_of
 
 TTL_HEADER = "X-Ringwise-TTL"
 VERSION_HEADER = "X-Ringwise-Version"
@@ -87,19 +83,14 @@ async def _with_conditions(operations: Operations, request: Request, key: bytes,
     record = await operations.get(key, level)
     siblings = outlined_versions(operations.node.bucket, record, operations.node.now.wall_ms)
     etag = etag_of(siblings) if siblings else ""
-    wanted = request.headers.get("If-Match")
-    unwanted = request.headers.get("If-None-Match")
-    lacks_wanted = wanted is not None and not matches(wanted, etag)
-    has_unwanted = unwanted is not None and matches(unwanted, etag)
-    if lacks_wanted or has_unwanted:
-        state = f"its ETag is {etag}" if etag else "it does not exist"
-        raise Refusal(412, "condition_not_met", f"the key is not as the request wants it: {state}; nothing was changed")
+    if not (is_met(request, IF_MATCH, etag) and is_met(request, IF_NONE_MATCH, etag)):
+        raise not_met(etag)
     return structs.replace(write, context=versions.context_of(record), if_current=True)
 
 
 def written(operations: Operations, record: bytes, key: bytes, write: Write) -> Written:
-    """Returns the JSON reply to a write, given the record that the write left. If the key has several siblings, the reply has
-    no context, because the client has not seen them all.
+    """Returns the JSON reply to a write, given the record that the write left. If the key has a value that the client has
+    not seen, the reply has no context.
     """
     siblings = outlined_versions(operations.node.bucket, record, operations.node.now.wall_ms)
     own = next((each for each in siblings if _CONTENT(each) == _CONTENT(write)), versions.newest(record))
@@ -108,7 +99,7 @@ def written(operations: Operations, record: bytes, key: bytes, write: Write) -> 
     return {
         "version": version_name(own),
         "siblings": len(siblings),
-        "context": token if len(siblings) <= 1 else None,
+        "context": token if knows_all(write, siblings) else None,
         "overtaken": was_overtaken(write.context, record),
     }
 
@@ -123,11 +114,11 @@ async def get(operations: Operations, request: Request) -> Answer:
     level = level_of(request, operations.node)
     siblings, seen = await visible(operations, await operations.get(key, level), key, level)
     wall_ms = operations.node.now.wall_ms
-    token = seen["context"]
-    headers = {"ETag": etag_of(siblings), "Vary": "Accept"}
-    if len(token) <= CONTEXT_HEADER_BYTES_MAX:
-        headers[CONTEXT_HEADER] = token
-    if matches(request.header("If-None-Match"), headers["ETag"]):
+    etag = etag_of(siblings)
+    headers = {"ETag": etag, "Vary": "Accept", **_as_header(seen["context"])}
+    if not is_met(request, IF_MATCH, etag):
+        raise not_met(etag)
+    if not is_met(request, IF_NONE_MATCH, etag):
         return Answer(304, headers=headers)
     if len(siblings) == 1 and (raw or not accepts(request.header("Accept"), JSON)):
         return _raw(siblings[0], request, headers, wall_ms, forced=raw)
@@ -136,14 +127,18 @@ async def get(operations: Operations, request: Request) -> Answer:
 
 async def visible(operations: Operations, record: bytes, key: bytes, level: Level) -> tuple[list[Sibling], Seen]:
     """Returns the live versions of a record, and the context and vector clock that a client gets with them. Raises Refusal
-    (404) if the record has no live version.
+    (404), with the context, if the record has no live version.
     """
     record, siblings = await operations.with_members(key, record, level)
-    if not siblings:
-        raise Refusal(404, "not_found", "there is no such key, or it has expired")
     context = versions.context_of(record)
     token = context.token(operations.node.bucket.context_key(key)).decode("ascii")
+    if not siblings:
+        raise Refusal(404, "not_found", "there is no such key, or it has expired", _as_header(token), context=token)
     return siblings, {"context": token, "clock": clock_of(operations.node.topology, context)}
+
+
+def _as_header(token: str) -> dict[str, str]:
+    return {CONTEXT_HEADER: token} if len(token) <= CONTEXT_HEADER_BYTES_MAX else {}
 
 
 def as_json(siblings: list[Sibling], seen: Seen, wall_ms: int) -> tuple[Found | Conflict, int]:
@@ -199,8 +194,7 @@ async def delete(operations: Operations, request: Request) -> Answer:
     config = operations.node.config
     key = key_of(request.key, config)
     level = level_of(request, operations.node)
-    context = context_of(context_header(request), operations.node.bucket.context_key(key))
-    deletion = structs.replace(DELETE, context=context)
+    deletion = deletion_of(request, operations.node.bucket.context_key(key))
     if has_conditions(request):
         level = operations.node.bucket.conditional(level)
         deletion = await _with_conditions(operations, request, key, deletion, level)

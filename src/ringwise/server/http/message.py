@@ -53,7 +53,10 @@ class Request:
     body: bytes = b""
 
     def header(self, name: str) -> str:
-        return self.headers.get(name, "")
+        """Returns the value of a header, or "" without it. Several lines of one header make one list (RFC 9110, 5.3)."""
+        if name not in self.headers:
+            return ""
+        return ", ".join([value for each, value in self.headers.items() if each.lower() == name.lower()])
 
 
 @dataclass(slots=True)

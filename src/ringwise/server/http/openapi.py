@@ -33,7 +33,7 @@ _ERRORS = {
     411: "There is no body and no length",
     412: "The key is not as if_current, If-Match or If-None-Match wants it; nothing was changed",
     413: "The body or value is too large; limit is in bytes",
-    415: "The body is of a type that is not supported",
+    415: "The body is of a type that is not supported, or is the JSON of a put without its type",
     417: "An expectation other than 100-continue",
     431: "The head of the request is too large",
     500: "A mistake of this program, or a damaged record",
@@ -123,7 +123,7 @@ def _operation(route: Route, query: _Schema) -> _Schema:
         if "raw" in route.parameters:
             content["application/octet-stream"] = {"schema": _STRING | {"format": "binary"}}
             content["text/plain"] = {"schema": _STRING}
-        operation["requestBody"] = {"required": True, "content": content}
+        operation["requestBody"] = {"required": route.method != "DELETE", "content": content}
     replies = {str(status): _reply(route, *reply) for status, reply in route.replies.items()}
     operation["responses"] = replies | {str(status): _ref("responses", f"E{status}") for status in sorted(errors)}
     return operation
@@ -175,6 +175,7 @@ def _parameters(config: NodeConfig, owners_max: int, context: _Schema) -> _Schem
     count = {"enum": [str(number) for number in range(1, owners_max + 1)]}
     key = f"1 to {config.key_bytes_max} bytes, percent-encoded; slashes need no encoding"
     bucket = "The bucket's name, or a number from 0 to 15; 0 is the bucket of the paths that name none"
+    etags = _STRING | {"pattern": '^(\\*|(W/)?"[!#-~]*"(, (W/)?"[!#-~]*")*)$'}
     label = {"pattern": "^([a-z][a-z0-9_.-]{0,63}|[0-9]|1[0-5])$"}
     return {
         "Key": _parameter("path", "key", _ref("schemas", "Key"), key, required=True, example="greeting"),
@@ -182,7 +183,8 @@ def _parameters(config: NodeConfig, owners_max: int, context: _Schema) -> _Schem
         "Consistency": _parameter("header", "Consistency", {"enum": [*map(bytes.decode, LEVELS)]}, levels),
         "R": _parameter("header", "R", count, "Owners that must answer a read; overrides Consistency"),
         "W": _parameter("header", "W", count, "Owners that must store a write; overrides Consistency"),
-        "If-None-Match": _parameter("header", "If-None-Match", _STRING, "An ETag you have: 304 if it is still current"),
+        "If-Match": _parameter("header", "If-Match", etags, "412 unless the key has one of these ETags, or exists (*)"),
+        "If-None-Match": _parameter("header", "If-None-Match", etags, "The opposite of If-Match. A read gets 304"),
         CONTEXT_HEADER: _parameter("header", CONTEXT_HEADER, context),
     }
 

@@ -25,9 +25,6 @@ _COUNT = re.compile(r"[1-9][0-9]?")
 _NATURAL = re.compile(r"[0-9]{1,20}")
 _SECONDS = re.compile(r"[0-9]{1,11}(\.[0-9]{1,30})?([eE][+-]?[0-9]{1,2})?")
 _TOKEN = re.compile(TOKEN_PATTERN)
-_ETAG = re.compile(r'(?:W/)?"([^"]*)"')
-
-_CONDITIONS = ("If-Match", "If-None-Match")  # on the ETag
 
 
 def percent_decoded(text: str) -> bytes:
@@ -95,23 +92,12 @@ def _bad_level(message: str) -> Refusal:
     return Refusal(400, "bad_level", message)
 
 
-def has_conditions(request: Request) -> bool:
-    """Returns whether a request has If-Match or If-None-Match. Raises Refusal if it has If-Unmodified-Since, which is not
-    supported.
-    """
-    if "If-Unmodified-Since" in request.headers:
-        raise Refusal(
-            501, "not_implemented", "If-Unmodified-Since is not served, and nothing was written; send If-Match instead"
-        )
-    return any(name in request.headers for name in _CONDITIONS)
-
-
 def context_header(request: Request) -> str:
     """Returns the token in the header X-Ringwise-Context, or "" without that header. Raises Refusal if the header is empty."""
-    token = request.headers.get(CONTEXT_HEADER)
-    if token is not None and not token.strip():
+    token = request.header(CONTEXT_HEADER).strip()
+    if CONTEXT_HEADER in request.headers and not token:
         raise Refusal(400, "bad_context", f"{CONTEXT_HEADER} is empty; leave it out, or pass the context of a read")
-    return token.strip() if token is not None else ""
+    return token
 
 
 def context_of(token: str, key: bytes) -> Context | None:
@@ -211,13 +197,3 @@ def _quality(parameters: str) -> float:
         return float(match[1]) if match else 1.0
     except ValueError:
         return 0.0
-
-
-def matches(header: str, etag: str) -> bool:
-    """Returns whether the value of If-Match or If-None-Match names this ETag, by weak comparison. An empty `etag` stands for
-    a missing key, and "*" matches every other ETag.
-    """
-    if header.strip() == "*":
-        return bool(etag)
-    own = _ETAG.fullmatch(etag)
-    return own is not None and own[1] in _ETAG.findall(header)

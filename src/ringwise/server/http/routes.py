@@ -6,7 +6,18 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ringwise.server.http.bodies import Conflict, Found, GetBatch, Health, Listing, Put, PutBatch, Ready, Written
+from ringwise.server.http.bodies import (
+    Conflict,
+    Delete,
+    Found,
+    GetBatch,
+    Health,
+    Listing,
+    Put,
+    PutBatch,
+    Ready,
+    Written,
+)
 from ringwise.server.http.message import JSON, METRICS_TYPE, PAGE_TYPE
 from ringwise.server.http.parse import CONTEXT_HEADER
 
@@ -14,6 +25,7 @@ KEYS = "/api/v1/kv"
 KEY = KEYS + "/{key}"
 ABOUT_KEYS = (KEYS, "/api/v1/batch/")  # the prefixes of the paths that exist in every bucket
 BUCKETS = "/api/v1/buckets"  # BUCKETS/{bucket}/kv/… is /api/v1/kv/… in that bucket
+_CONDITIONS = ("If-Match", "If-None-Match")
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,18 +58,19 @@ ROUTES = (
           "As JSON, or as a raw body of any other type (ttl and flags are then parameters). Without a context the value replaces "
           "what its coordinator knows, as SET does. With ?raw a JSON body is the value. If-Match and "
           "If-None-Match make the write depend on the ETag.",
-          parameters=("raw", "ttl", "flags", "if_current"), headers=(CONTEXT_HEADER,),
+          parameters=("raw", "ttl", "flags", "if_current"), headers=(CONTEXT_HEADER, *_CONDITIONS),
           reply_headers=("ETag",), body=Put, example={"value": "hello", "ttl": 3600}),
     Route("get", "GET", KEY, "Read a value",
           {200: ("The value", Found),
            300: ("Concurrent versions: merge them, and put the result with this context", Conflict),
-           304: ("It is still the version that you have", None)}, (404, 406),
-          "JSON, or the value itself with ?raw or an Accept that allows its type and no JSON.",
-          parameters=("raw",), headers=("If-None-Match",), reply_headers=("ETag", CONTEXT_HEADER)),
+           304: ("It is still the version that you have", None)}, (404, 406, 412),
+          "JSON, or the value itself with ?raw or an Accept that allows its type and no JSON. The 404 of a missing key has a "
+          "context, too, with which a put replaces no value that has come since.",
+          parameters=("raw",), headers=_CONDITIONS, reply_headers=("ETag", CONTEXT_HEADER)),
     Route("delete", "DELETE", KEY, "Delete a key", {204: ("It is deleted, or did not exist", None)}, (409, 412, 504),
           "Deletes what a read at this level returns, or what the context has seen. A key that does not exist is no error. "
           "If-Match makes it depend on the ETag.",
-          headers=(CONTEXT_HEADER,)),
+          headers=(CONTEXT_HEADER, *_CONDITIONS), body=Delete, example={}),
     Route("list", "GET", KEYS, "List keys, page by page", {200: ("A page of keys", Listing)}, (),
           "In the order of the cursor, not of the keys. A page may be short or empty before the end; only cursor null is the "
           "end. A key that exists throughout is never missed.",

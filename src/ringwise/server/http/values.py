@@ -22,8 +22,10 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.merging.versions import Write, version_name
 from ringwise.core.data.record import Sibling
+from ringwise.core.operations.strings import DELETE
 from ringwise.server.execute.arguments import FLAGS_MAX
 from ringwise.server.http.bodies import (
+    Delete,
     GetBatch,
     Item,
     KeyBase64,
@@ -48,6 +50,8 @@ from ringwise.server.http.parse import (
 )
 
 FORM = "application/x-www-form-urlencoded"  # the default of `curl -d`
+_UNCHOSEN_TYPES = ("text/plain", "")  # what `fetch()` and Python's requests send by default
+_SPACES_MAX = 256  # bytes before the brace of a JSON object
 _TEXT = re.compile(r"text/[^;]+(; *charset=\"?utf-8\"?)?", re.IGNORECASE)
 
 
@@ -87,21 +91,54 @@ def write_of(request: Request, key: bytes, config: NodeConfig, wall_ms: int) -> 
     kind = request.header("Content-Type").strip()
     name = kind.partition(";")[0].strip().lower()
     raw = flag_of(request, "raw")
+    flags, ttl = _parameters(request)
     if raw or name not in (JSON, FORM):
-        flags, ttl = _parameters(request)
+        if not raw and name in _UNCHOSEN_TYPES and _is_put(request.body):
+            message = (
+                f"the body looks like the JSON of a put, but its type is {name or 'not named'}; send Content-Type: {JSON} "
+                "to store its value, or add ?raw to store the whole body"
+            )
+            raise Refusal(415, "ambiguous_body", message)
         write = _checked(request.body, kind, flags, ttl, config, wall_ms)
         return _with_context(write, context_of(context_header(request), key), flag_of(request, "if_current"))
     put = _decoded(request.body, Put)
-    header = context_header(request)
-    if header and put.context is not UNSET and put.context != header:
-        raise Refusal(409, "bad_context", f"{CONTEXT_HEADER} and the body have different contexts; send one of them")
-    flags, ttl = _parameters(request)
-    if put.flags is UNSET:
-        put.flags = flags
-    if put.ttl is UNSET and ttl is not None:
-        put.ttl = ttl
+    for field, given in (("flags", flags), ("ttl", ttl)):
+        if field in request.query:
+            if getattr(put, field) not in (UNSET, given):
+                raise Refusal(400, "bad_parameter", f"the query and the body differ in {field}; send one of them")
+            setattr(put, field, given)
     put.if_current = put.if_current or flag_of(request, "if_current")
-    return json_write(put, key, config, wall_ms, header)
+    return json_write(put, key, config, wall_ms, context_header(request))
+
+
+def deletion_of(request: Request, key: bytes) -> Write:
+    """Returns the write that a DELETE request asks for, from its context header and its JSON body, if it has one. Raises
+    Refusal if either is invalid.
+    """
+    body = _decoded(request.body, Delete) if request.body else Delete()
+    return _with_context(DELETE, _context(body, context_header(request), key), body.if_current)
+
+
+def _is_put(body: bytes) -> bool:
+    """Returns whether a body is a JSON object with a value, and only with fields of a put."""
+    if b"{" not in body[:_SPACES_MAX]:
+        return False
+    try:
+        fields = _decoded(body, dict[str, Raw]).keys()
+    except Refusal:
+        return False
+    return fields <= {*Put.__struct_fields__} and not fields.isdisjoint(("value", "value_base64"))
+
+
+def _context(body: Put | Delete, header: str, key: bytes) -> Context | None:
+    """Returns the context that a request has in its body or in its header. Raises Refusal if the two differ."""
+    if body.context is UNSET:
+        return context_of(header, key)
+    if header and body.context != header:
+        raise Refusal(409, "bad_context", f"{CONTEXT_HEADER} and the body have different contexts; send one of them")
+    if not body.context:
+        raise Refusal(400, "bad_context", "the context is empty; leave it out, or pass the context of a read")
+    return context_of(body.context, key)
 
 
 def _checked(value: bytes, kind: str, flags: int, ttl: float | None, config: NodeConfig, wall_ms: int) -> Write:
@@ -127,16 +164,14 @@ def _parameters(request: Request) -> tuple[int, float | None]:
 
 
 def json_write(put: Put, key: bytes, config: NodeConfig, wall_ms: int, token: str = "") -> Write:
-    """Returns the write that a JSON body asks for. `token` is the context to use if the body has none. Raises Refusal if the
+    """Returns the write that a JSON body asks for. `token` is the context in the request's header. Raises Refusal if the
     body is invalid.
     """
     value, content_type = _value(put)
-    if put.context == "":
-        raise Refusal(400, "bad_context", "the context is empty; leave it out, or pass the context of a read")
     flags = 0 if put.flags is UNSET else int(put.flags)
     ttl = None if put.ttl is UNSET else put.ttl
     write = _checked(value, content_type, flags, ttl, config, wall_ms)
-    return _with_context(write, context_of(token if put.context is UNSET else put.context, key), put.if_current)
+    return _with_context(write, _context(put, token, key), put.if_current)
 
 
 def _value(put: Put) -> tuple[bytes, str]:

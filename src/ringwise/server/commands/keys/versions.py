@@ -15,7 +15,7 @@ from ringwise.core.data.merging.versions import Write, version_name
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.counter import INTEGER_MAX
 from ringwise.core.operations.conditional import SAME_VERSION, set_if
-from ringwise.core.operations.strings import delete
+from ringwise.core.operations.strings import DELETE, delete
 from ringwise.core.slices import beside_the_loop
 from ringwise.server.commands.keys.clock_text import clock_of
 from ringwise.server.commands.keys.expiry import Lifetime
@@ -112,7 +112,7 @@ def _makes_siblings(_view: View, _key: bytes, write: Write | None) -> bool:
     apart_if=_makes_siblings,
 )
 def rw_put(view: View, key: bytes, write: Write) -> Value:
-    return _outcome(view, key, view.write(key, write), write.context)
+    return _outcome(view, key, view.write(key, write), write)
 
 
 class _CasOptions(Options):
@@ -142,21 +142,26 @@ def was_overtaken(context: Context | None, record: bytes) -> bool:
     return context is not None and versions.unseen_dots(context, record) > 1
 
 
-def _outcome(view: View, key: Key, record: bytes, context: Context | None = None) -> Value:
-    """Returns the reply to RW.PUT or RW.DEL, given the record that the write left: its newest version, the number of
-    siblings, and a context.
-
-    The context is null if there are several siblings. It would cover siblings that the client has not seen, and the client's
-    next put would silently replace them.
+def knows_all(write: Write, siblings: list[Sibling]) -> bool:
+    """Returns whether a writer has seen all `siblings` that its write has left. Otherwise it must get no context: its next put
+    would silently replace them.
     """
-    count = len(outlined_versions(view.bucket, record, view.wall_ms))
+    return not siblings or (len(siblings) == 1 and not write.tombstone and siblings[0].value == write.value)
+
+
+def _outcome(view: View, key: Key, record: bytes, write: Write) -> Value:
+    """Returns the reply to RW.PUT or RW.DEL, given the record that the write left: its newest version, the number of
+    siblings, and a context if the writer knows them all.
+    """
+    siblings = outlined_versions(view.bucket, record, view.wall_ms)
+    context = versions.context_of(record).token(view.bucket.context_key(key)) if knows_all(write, siblings) else None
     newest = versions.newest(record)
     return {
         "version": version_name(newest) if newest is not None else None,
-        "siblings": count,
-        "context": versions.context_of(record).token(view.bucket.context_key(key)) if count <= 1 else None,
+        "siblings": len(siblings),
+        "context": context,
         **_fallback(view),
-        **({"overtaken": 1} if was_overtaken(context, record) else {}),
+        **({"overtaken": 1} if not write.tombstone and was_overtaken(write.context, record) else {}),
     }
 
 
@@ -176,5 +181,5 @@ def rw_del(view: View, key: bytes, write: Write | None) -> Value:
     DEL does, including the siblings that a plain GET hides.
     """
     if write is None:
-        return _outcome(view, key, view.send(key, delete)[1])
-    return _outcome(view, key, view.write(key, write))
+        return _outcome(view, key, view.send(key, delete)[1], DELETE)
+    return _outcome(view, key, view.write(key, write), write)
