@@ -9,9 +9,11 @@ from typing import Any, Protocol
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import QUORUM, Level
+from ringwise.core.data.merging.context_writes import yielding
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure
 from ringwise.core.events.publisher import KeyEvents
@@ -136,6 +138,9 @@ class BucketView:
         ttl_s = self.bucket.rules.ttl_s
         if ttl_s and not (write.expiry_ms or write.tombstone):
             write = structs.replace(write, expiry_ms=self.now.wall_ms + 1000 * ttl_s)
+        keeps_unseen = write.context is not None and not self.bucket.last_wins
+        if keeps_unseen and write.expiry_ms and self.topology.allows(Format.YIELDING_VALUES):
+            write = yielding(write)
         if write.if_current or (self.bucket.grouped and write.context is None):
             self.run(key, step_of(write), level, sink, index)
             return

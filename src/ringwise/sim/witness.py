@@ -21,7 +21,7 @@ from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging.versions import is_dead, removed_members, seen_dots, without_members
 from ringwise.core.data.record import Record
-from ringwise.core.data.types.counter import is_session, is_value
+from ringwise.core.data.types.counter import YIELDS, is_session, is_value
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.sim.history import Dot, Vector, Violation
 
@@ -39,6 +39,8 @@ class Version:
     seen: Vector  # the dots that it replaces
     cloud: frozenset[Dot] = frozenset()  # further dots that it replaces, which lie beyond a gap in `seen`
     role: str = ""  # of a version that is no value, such as an expiry or a contribution (core/data/types/counter.py)
+    expiry_ms: float = inf
+    yields: bool = False  # to an older value that lives longer (V6)
     collected: Vector = field(default_factory=dict)  # what tombstone collection had dropped before (V8)
     # No node has stored it, but a later write has covered its dot. A SET does that to a step that is only proposed (R12).
     is_tentative: bool = False
@@ -166,6 +168,8 @@ class Witness:
                 seen.vector if context is None else dict(context.vector),
                 frozenset() if context is None else frozenset(context.cloud),
                 "" if is_value(sibling) else sibling.content_type,
+                sibling.expiry_ms or inf,
+                bool(sibling.flags & YIELDS) and is_value(sibling),
             )
 
     def record_stored(self, node: str, row_key: bytes, new: bytes) -> None:

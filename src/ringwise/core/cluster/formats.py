@@ -23,6 +23,7 @@ class Format(IntEnum):
     PROVED_PASSWORDS = 18  # 0.10.0: members have a password in common, and prove it inside TLS, too (P1)
     QUERY_ITEMS = 18  # 0.10.0: a transaction asks the leaseholder of a large collection for a part of it (R17)
     SHARED_APPLICANTS = 18  # 0.10.0: members tell each other of the nodes that wait for their data centre (T7)
+    YIELDING_VALUES = 18  # 0.10.0: the flags of a value that expires say whether it was written with a context (V6)
 
 
 FORMAT = 18  # the newest that this version can read, and that of the features of 0.10.0

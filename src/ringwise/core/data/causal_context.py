@@ -6,7 +6,8 @@ cloud* for the dots beyond a gap. A client gets it as an opaque token, and retur
     token    urlsafe base64, unpadded, of: format u8 = 1 | checksum u32 | stamp u64 | entries u16 | entry… | cloud dot…
 
 The checksum includes the key. So a token is refused for any other key, where it would replace versions that the client has not
-seen. Each context has exactly one token.
+seen. Each context has exactly one token. The word `none` stands for the empty context of any key, for a client that has found
+no key and kept no token.
 """
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
@@ -20,6 +21,7 @@ from ringwise.core.data.record import ENTRY_BYTES, Dot, entries, is_well_formed
 from ringwise.core.errors import BadContext
 
 FORMAT = 1
+NONE = b"none"
 TOKEN_BYTES_MAX = 64 * 1024  # some 2,400 dots: one for each node, and each unclean restart of it, that wrote the key
 
 _HEAD_BYTES = 1 + 4
@@ -42,6 +44,8 @@ class Context(msgspec.Struct, frozen=True):
     @classmethod
     def parse(cls, token: bytes, key: bytes = b"") -> Context:
         """Returns the context in a client's token. Raises BadContext if the token is malformed, or was not made for `key`."""
+        if token == NONE:
+            return cls()
         if len(token) > TOKEN_BYTES_MAX:
             raise BadContext(f"the context has {len(token)} bytes, the limit is {TOKEN_BYTES_MAX}")
         try:

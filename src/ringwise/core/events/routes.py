@@ -17,9 +17,11 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.linearizable_keys import LinearizableKeys
 from ringwise.core.consistency import Level
 from ringwise.core.data.keys import key_of
+from ringwise.core.data.merging.context_writes import survivor
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.versions import Write
+from ringwise.core.data.record import Sibling
 from ringwise.core.events.audience import Audience
 from ringwise.core.events.kinds import DEL, EXPIRE, KINDS, NEW, OF_OPERATIONS, Look
 from ringwise.core.events.publisher import Announcement, KeyEvents
@@ -155,7 +157,8 @@ class EventRoutes(NodeProtocol):
         record = self._store.find(slot, bucket.row_key(key))
         if record is None or (record and 0 < lifetime(record).ends_ms <= self._now.wall_ms):
             return False
-        events = [DEL] if write.tombstone else [NEW, KINDS["set"].event, *[EXPIRE] * bool(write.expiry_ms)]
+        left = _left_by(write, record, bucket, self._now.wall_ms)
+        events = [DEL] if left is None else [NEW, KINDS["set"].event, *[EXPIRE] * bool(left.expiry_ms)]
         return not self._events.is_heard(bucket, key, events)
 
     def _run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
@@ -240,12 +243,13 @@ class EventRoutes(NodeProtocol):
             step = _announced(key, step_of(write), announcement)
             self._linearizable.write_as(key, step, level, announcement, index, bucket)
         elif is_owner:
-            kind = KINDS["del" if write.tombstone else "set"]
             wall_ms = self._now.wall_ms
+            left = _left_by(write, record, bucket, wall_ms)
+            kind = KINDS["del" if left is None else "set"]
             announcement.begin()
             if (before := kind.look(record, wall_ms)) is None:
                 announcement.finds_absent(key, record)
-            after = None if write.tombstone else Look(None, write.expiry_ms)
+            after = None if left is None else Look(None, left.expiry_ms)
             announcement.add(key, kind.events(before, after))
             announcement.leaves(key, after, wall_ms)
             self._writes.write(
@@ -275,3 +279,10 @@ def _announced(key: bytes, step: Step, announcement: Announcement) -> Step:
     if kind not in KINDS:
         return step
     return _AnnouncedOperation(step.name, step.arguments(), kind=kind, key=key, announcement=announcement, step=step)
+
+
+def _left_by(write: Write, record: bytes, bucket: Bucket, wall_ms: int) -> Write | Sibling | None:
+    """Returns the value that the key has after a write, or None if the write deletes the key."""
+    if not write.tombstone:
+        return write
+    return None if write.context is None or bucket.last_wins else survivor(write.context, record, wall_ms)

@@ -12,7 +12,7 @@ from math import inf
 from ringwise.core.cluster.bucket_catalog import context_key
 from ringwise.core.data import record
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.types.counter import is_session
+from ringwise.core.data.types.counter import EXPIRY, is_session
 from ringwise.sim.checks.bucket_rules import check_bucket_rules, expected_values, may_have_expired
 from ringwise.sim.checks.merging_types import check_merging, is_merging
 from ringwise.sim.history import (
@@ -270,14 +270,16 @@ def _check_shadowed(
 def _check_value(
     key: KeyHistory, reading: Operation, earlier: list[tuple[Operation, list[Version]]]
 ) -> Iterator[Violation]:
-    """Checks that a read shows the newest earlier write whose quorum overlaps with its own, or a version with a later stamp
-    (V6).
+    """Checks that a read shows the newest earlier write whose quorum overlaps with its own, or a version with a later stamp,
+    or one to which that write yields (V6).
     """
+    shown = [] if reading.result is None else key.versions.of_value(reading.result)
     stamps = [
         # A version with a greater stamp that was written after the acknowledgement (V5) need not be known yet.
         (max((version.stamp for version in versions if version.time_ms <= write.ended_ms), default=0), write)
         for write, versions in earlier
         if reading.meets(write) and not may_have_expired(write, reading.ended_ms, key.history)
+        if not any(_yields_to(each, older, key) for each in versions for older in shown)
     ]
     if not stamps:
         return
@@ -286,12 +288,18 @@ def _check_value(
         deleted = any(version.tombstone and version.stamp >= stamp for version in key.versions.by_dot.values())
         if not deleted and newest.kind != "delete":
             yield key.violation("value", f"{reading} shows no value after {newest}", newest, reading)
-        return
-    shown = key.versions.of_value(reading.result)
-    if not shown:
+    elif not shown:
         yield key.violation("value", f"{reading} shows a value that no client wrote", reading)
     elif max(version.stamp for version in shown) < stamp:
         yield key.violation("value", f"{reading} shows an older value than that of {newest}", newest, reading)
+
+
+def _yields_to(version: Version, older: Version, key: KeyHistory) -> bool:
+    """Returns whether `version` was written with a context that lacks `older`, which lives longer (V6)."""
+    if not version.yields or version.saw(older.dot):
+        return False
+    between = [each for each in key.versions.by_dot.values() if older.stamp < each.stamp <= version.stamp]
+    return any(each.expiry_ms > version.expiry_ms for each in (older, *(one for one in between if one.role == EXPIRY)))
 
 
 def _check_flushes(key: KeyHistory) -> Iterator[Violation]:

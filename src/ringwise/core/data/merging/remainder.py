@@ -22,7 +22,7 @@ from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.record import Record, Sibling, is_row
-from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, expiry_of, is_value, newest_of
+from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, YIELDS, expiry_of, is_value, newest_of
 from ringwise.core.data.types.or_map import HASH, Fields
 from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE, expired_stamp
 
@@ -84,10 +84,12 @@ class DeadState(Struct, frozen=True):
         record = records.encode(
             structs.replace(self.state, siblings=[each for each in siblings if not _is_content(each)])
         )
-        if (newest := newest_of(values)) is not None:
-            context = Context([], [each.dot for each in values], newest.stamp)
-            expiry_ms = expiry_of(newest, siblings)
-            record = dots.write_each(record, [("", b"")], context, 0, 0, expiry_ms, tombstone=True, derived=True)
+        for mark in (0, YIELDS):  # a value that yields hides less, and so must its tombstone
+            alike = [each for each in values if each.flags & YIELDS == mark]
+            if (newest := newest_of(alike)) is not None:
+                context = Context([], [each.dot for each in alike], newest.stamp)
+                expiry_ms = expiry_of(newest, siblings)
+                record = dots.write_each(record, [("", b"")], context, 0, mark, expiry_ms, tombstone=True, derived=True)
         if self.loses_members or len(values) < len(content):
             context = Context([], [each.dot for each in content], self.last_stamp)
             record = dots.write_each(record, [(MEMBER_TOMBSTONE, b"")], context, 0, derived=True)

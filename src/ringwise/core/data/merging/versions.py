@@ -86,6 +86,7 @@ from ringwise.core.data.types import or_set as sets
 from ringwise.core.data.types.counter import (
     VisibleValue,
     age_key,
+    as_shown,
     expiry_of,
     has_expired,
     is_session,
@@ -302,9 +303,8 @@ def value_of(record: bytes, wall_ms: int) -> bytes | None:
 def visible_version(record: bytes, wall_ms: int) -> Sibling | None:
     """Returns the version that a Redis client sees, or None if the key is absent.
 
-    That is the newest version, with its increments (V9) and its expiry applied. A collection is returned as one version
-    without members. If the newest version is a tombstone or has expired, the key is absent, even if it has older versions
-    (V6).
+    That is the base (`counter.base_of`), with its increments (V9) and its expiry applied. A collection is returned as one
+    version without members. If the base is a tombstone or has expired, the key is absent, even if it has older versions (V6).
     """
     if not record or record[FORM_AT] == PLAIN:
         return records.unpack(record).siblings[0] if record else None
@@ -314,8 +314,8 @@ def visible_version(record: bytes, wall_ms: int) -> Sibling | None:
     if type(record) is records.LargeRegister:
         return visible_version(record.collection, wall_ms)
     siblings = records.unpack(record).siblings
-    if len(siblings) == 1 and is_value(siblings[0]):
-        return siblings[0] if is_live(siblings[0], wall_ms) else None
+    if len(siblings) == 1 and is_value(only := siblings[0]):
+        return as_shown(only, only.expiry_ms) if is_live(only, wall_ms) else None
     return _visible_of(siblings, wall_ms)
 
 
@@ -627,7 +627,8 @@ def is_hidden(record: bytes, state: bytes) -> bool:
 
 
 def siblings(record: bytes, wall_ms: int) -> list[Sibling]:
-    """Returns the reply of `RW.GET`: all versions that are neither deleted nor expired, newest first.
+    """Returns the reply of `RW.GET`: all versions that are neither deleted nor expired. The one that `GET` shows comes
+    first, and the others follow from the newest to the oldest.
 
     Versions with equal value, type, flags and expiry are shown once (R1).
     """
@@ -658,17 +659,15 @@ def latest(record: bytes, wall_ms: int) -> list[Sibling]:
 
 
 def _visible_siblings(siblings: list[Sibling], wall_ms: int) -> list[Sibling]:
-    """Returns the values that are neither deleted nor expired, newest first. Each collection appears as one version with a
-    JSON value.
-    """
-    base = newest_of(counters.without_extended_remainders(siblings))
-    older = [
-        structs.replace(sibling, expiry_ms=expiry_of(sibling, siblings))
+    """Returns the values that are neither deleted nor expired. Each collection appears as one version with a JSON value."""
+    base = counters.base_of(siblings)
+    others = [
+        as_shown(sibling, expiry_of(sibling, siblings))
         for sibling in sorted(filter(is_value, siblings), key=age_key, reverse=True)
         if sibling is not base
     ]
     collections = [collection_json.as_json(each, siblings, wall_ms) for each in _collections_of(siblings, wall_ms)]
-    versions = (VisibleValue(siblings, wall_ms).version, *older, *collections)
+    versions = (VisibleValue(siblings, wall_ms).version, *others, *collections)
     shown = [each for each in versions if each is not None and is_live(each, wall_ms)]
     return sorted(shown, key=age_key, reverse=True) if collections else shown
 

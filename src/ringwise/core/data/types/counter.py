@@ -2,7 +2,7 @@
 
 Both are versions of their own, which refer to another version and never cover it:
 
-    base          the newest plain value or tombstone, or none
+    base          the newest plain value or tombstone, or none; `base_of` has the one exception
     contribution  the sum of all that one actor has added to that base; it replaces only this actor's last one
     register      an expiry that was set after the value, by EXPIRE; it replaces only other registers
 
@@ -22,7 +22,7 @@ are its *origin*: the stamp at which its counter began at zero, or 0.
 
 The value of a tombstone says what it deletes beside the versions that it has seen:
 
-    empty              nothing: it was written with a context
+    empty              nothing
     00                 DEL: also members with a smaller stamp, which a partition has hidden
     00 | cut | tag     a DEL that found nothing. Later increments that have not seen it began at zero, too, so they count: it
                        keeps the tag of the counter, and the cut of the fields (core/data/types/or_map.py)
@@ -49,6 +49,7 @@ EXPIRY = "\0e"
 CONTRIBUTION = "\0c"
 
 DELETES_EARLIER = b"\0"  # the value of a DEL's tombstone
+YIELDS = 1 << 32  # above a client's flags: the value expires, and was written with a context (`base_of`)
 
 SESSION_PREFIX = b"\xff\xff\xff\xff"
 INTEGER_MAX = 2**63 - 1
@@ -93,11 +94,31 @@ def is_session(actor: bytes) -> bool:
 
 
 def newest_of(siblings: Iterable[Sibling]) -> Sibling | None:
-    """Returns the newest string value or tombstone among the siblings (V6), or None if there is none.
-
-    If the key is a counter, its increments add to this version.
-    """
+    """Returns the newest string value or tombstone among the siblings, or None if there is none."""
     return _newest([each for each in siblings if is_value(each)])
+
+
+def base_of(siblings: Sequence[Sibling]) -> Sibling | None:
+    """Returns the string value or tombstone that decides what `GET` shows (V6), or None if there is none.
+
+    That is the newest, unless it YIELDS to an older value that lives longer. A later `EXPIRE` applies to both, so it does not
+    change the choice. Neither does the time: without a write, the value of a key can only end.
+    """
+    values = sorted(filter(is_value, _without_extended_remainders(siblings)), key=age_key)
+    base = last = values.pop() if values else None
+    while values and base is not None and last is not None and last.flags & YIELDS:
+        last = values.pop()
+        earlier = [each for each in siblings if each.stamp <= base.stamp]
+        if not last.tombstone and base.expiry_ms < (expiry_of(last, earlier) or INTEGER_MAX):
+            base = last
+    return base
+
+
+def as_shown(version: Sibling, expiry_ms: int) -> Sibling:
+    """Returns a value as clients see it: with the expiry that applies to it, and only with their own flags."""
+    if version.expiry_ms == expiry_ms and version.flags < YIELDS:
+        return version
+    return structs.replace(version, expiry_ms=expiry_ms, flags=version.flags & ~YIELDS)
 
 
 def _newest(versions: Sequence[Sibling]) -> Sibling | None:
@@ -117,7 +138,7 @@ def register_of(siblings: Sequence[Sibling]) -> Sibling | None:
     return _newest([each for each in siblings if each.content_type == EXPIRY])
 
 
-def without_extended_remainders(siblings: Sequence[Sibling]) -> Sequence[Sibling]:
+def _without_extended_remainders(siblings: Sequence[Sibling]) -> Sequence[Sibling]:
     """Returns the siblings without each tombstone of an expired value whose expiry a later `EXPIRE` or `PERSIST` has changed.
 
     To save space, a node may replace an expired value by a tombstone with the same expiry (V12). A later `EXPIRE` or
@@ -241,7 +262,7 @@ def _last_end(siblings: Sequence[Sibling], wall_ms: int) -> int:
     If a counter began at zero after this timestamp, its increments count. That holds even if the node that wrote them had not
     seen the deletion or expiry.
     """
-    base = newest_of(siblings)
+    base = base_of(siblings)
     register = register_of(siblings)
     ends = [stamp_at(cut_in(each.value) or 0) for each in siblings if each.content_type == CONTRIBUTION]
     if register is not None and has_expired(register.expiry_ms, wall_ms):
@@ -268,6 +289,7 @@ class VisibleValue:
         contributions: list[Sibling] = []
         base: Sibling | None = None
         register: Sibling | None = None
+        is_contested = False
         for each in siblings:
             role = each.content_type
             if role == CONTRIBUTION:
@@ -275,11 +297,12 @@ class VisibleValue:
             elif role == EXPIRY:
                 register = each if register is None else max(register, each, key=age_key)
             elif not role or role[0] != "\0":
-                base = each if base is None else max(base, each, key=age_key)
+                is_contested = base is not None
+                base = each
             else:
                 self.is_alone = False
-        if register is not None and base is not None and base.tombstone and base.expiry_ms:
-            base = newest_of(siblings := without_extended_remainders(siblings))
+        if is_contested or (register is not None and base is not None and base.tombstone and base.expiry_ms):
+            base = base_of(siblings)
         expiry_ms = register_ms = 0 if register is None else register.expiry_ms
         if base is not None and (register is None or register.stamp <= base.stamp):
             expiry_ms = base.expiry_ms
@@ -319,8 +342,8 @@ class VisibleValue:
         if newest is None:
             if base is None or base.tombstone:
                 return None
-            return base if base.expiry_ms == self.expiry_ms else structs.replace(base, expiry_ms=self.expiry_ms)
-        flags, content_type = (base.flags, base.content_type) if base is not None else (0, "")
+            return as_shown(base, self.expiry_ms)
+        flags, content_type = (base.flags & ~YIELDS, base.content_type) if base is not None else (0, "")
         head = newest.actor, newest.counter, newest.stamp, self.expiry_ms
         return Sibling(*head, flags, content_type, False, text_of(self.number))
 

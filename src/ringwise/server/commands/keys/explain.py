@@ -22,7 +22,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types import hyperloglog, stream_rows
-from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, amount_in, is_value
+from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, YIELDS, amount_in, is_value
 from ringwise.core.data.types.or_map import FIELD_EXPIRY, HASH, KINDS, LIST, STREAM, as_text, time_in
 from ringwise.core.data.types.or_set import MEMBER, MEMBER_TOMBSTONE
 from ringwise.core.fibers import wait
@@ -171,7 +171,7 @@ def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> Value:
         "stamp": sibling.stamp,
         "ttl_ms": expiry_ms - wall_ms if expiry_ms else -1,
         "type": content_type,
-        "flags": sibling.flags if is_value(sibling) else 0,
+        "flags": sibling.flags & ~YIELDS if is_value(sibling) else 0,
     }
 
 

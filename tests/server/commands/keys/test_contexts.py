@@ -1,0 +1,205 @@
+"""A write with a context never replaces or hides a value that the context has not seen (V6)."""
+
+import random
+
+import pytest
+from tests.core.replacing import FAST
+from tests.core.transcript import Scene
+from tests.server.key_events import Listener, rest, with_events
+
+from ringwise.core.cluster.formats import Format
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.remainder import DeadState
+
+NODES = "abcde"
+
+
+def fields(reply):
+    return dict(zip(reply[::2], reply[1::2], strict=True))
+
+
+class Cluster(Scene):
+    def __init__(self):
+        super().__init__(len(NODES), FAST)
+
+    def ask(self, line, name="a"):
+        replies = []
+        self._client(name, line, replies.append)
+        self.run()
+        self.until(lambda: replies)
+        return replies[0]
+
+    def context(self, name="a"):
+        return fields(self.ask("RW.GET k", name))["context"]
+
+    def siblings(self, name="a"):
+        return [fields(each)["value"] for each in fields(self.ask("RW.GET k", name))["siblings"]]
+
+    def shown(self, name="a"):
+        """What GET shows, after a check that all other readers agree."""
+        value, siblings = self.ask("GET k", name), self.siblings(name)
+        assert value == next(iter(siblings), None)
+        assert self.ask("EXISTS k", name) == len(self.ask("KEYS k", name)) == (value is not None)
+        assert all(each in repr(self.ask("RW.DUMP k", name)) for each in siblings), "an export has them all"
+        return value
+
+    def record(self, name="a"):
+        node = self.node(name)
+        return node.store.records[node.bucket.row_key(b"k")]
+
+
+@pytest.fixture
+def cluster():
+    return Cluster()
+
+
+@pytest.mark.parametrize("name", "ad")
+def test_a_deletion_with_an_older_context_leaves_the_newer_value(cluster, name):
+    cluster.ask("SET k old")
+    context = cluster.context()
+    cluster.ask("SET k newer", "b")
+    reply = fields(cluster.ask(f"RW.DEL k CONTEXT {context}", name))
+    assert cluster.shown(name) == "newer" and cluster.ask("DBSIZE") == 1
+    assert (reply["siblings"], reply["context"]) == (1, None), "a context would cover the value that has stayed"
+    assert cluster.ask("APPEND k !") == 6 and cluster.shown() == "newer!"
+
+
+def test_a_deletion_leaves_an_older_value_from_the_other_side_of_a_partition(cluster):
+    cluster.command("cut", "cd")
+    cluster.command("tick", "3000")
+    assert cluster.ask("SET k older", "c") == "OK"
+    cluster.command("tick", "100")
+    cluster.ask("SET k seen")
+    cluster.ask(f"RW.DEL k CONTEXT {cluster.context()}")
+    assert cluster.siblings() == []
+    for line in ("heal", "tick 3000", "settle"):
+        cluster.command(*line.split())
+    assert [cluster.shown(name) for name in "ac"] == ["older", "older"]
+
+
+@pytest.mark.parametrize(
+    ("first", "later", "read", "left"),
+    [
+        ("SET k 5", "INCR k", "GET k", "6"),
+        ("INCRBY k 5", "INCR k", "GET k", "6"),
+        ("HSET k f 5", "HINCRBY k f 1", "HGET k f", "6"),
+        ("ZADD k 5 m", "ZINCRBY k 1 m", "ZSCORE k m", "6"),
+        ("SADD k a", "SADD k b", "SMEMBERS k", ["b"]),
+        ("RPUSH k a", "RPUSH k b", "LRANGE k 0 -1", ["b"]),
+    ],
+)
+def test_a_deletion_leaves_increments_and_members_that_it_has_not_seen(cluster, first, later, read, left):
+    cluster.ask(first)
+    context = cluster.context()
+    cluster.ask(later, "b")
+    cluster.ask(f"RW.DEL k CONTEXT {context}", "c")
+    assert cluster.ask(read) == left
+    cluster.ask(f"RW.DEL k CONTEXT {cluster.context()}", "d")
+    assert cluster.shown() is None
+    assert cluster.ask("INCR k") == 1
+
+
+def test_the_record_of_a_deletion_is_collected(cluster):
+    cluster.ask("SET k v")
+    cluster.ask(f"RW.DEL k CONTEXT {cluster.context()}")
+    assert versions.is_dead(cluster.record(), cluster.wall_ms + 1)
+
+
+def test_where_the_last_write_wins_a_deletion_does_too(cluster):
+    assert "lww" in cluster.ask("RW.BUCKET SET 0 POLICY lww")
+    cluster.ask("SET k old")
+    context = cluster.context()
+    cluster.ask("SET k newer")
+    cluster.ask(f"RW.DEL k CONTEXT {context}")
+    assert cluster.shown() is None
+
+
+def test_subscribers_hear_of_no_deletion_if_a_value_stays():
+    cluster = with_events()
+    listener, client = Listener(cluster, cluster.nodes[0]), cluster.client()
+    client("SET k old")
+    context = fields(client("RW.GET k"))["context"]
+    client("SET k newer")
+    client(f"RW.DEL k CONTEXT {context}")
+    client(f"RW.DEL k CONTEXT {fields(client('RW.GET k'))['context']}")
+    rest(cluster, 100)
+    assert listener.events() == ["k set", "k set", "k set", "k del"]
+
+
+@pytest.mark.parametrize("lifetime", ["", "EX 60"])
+def test_a_value_that_expires_does_not_end_one_that_it_has_not_seen(cluster, lifetime):
+    cluster.ask(f"SET k lasting {lifetime}")
+    cluster.ask("RW.PUT k brief CONTEXT none PX 500 FLAGS 7", "d")
+    assert cluster.shown() == "lasting" and cluster.siblings() == ["lasting", "brief"]
+    assert [fields(each)["flags"] for each in fields(cluster.ask("RW.GET k"))["siblings"]] == [0, 7]
+    cluster.command("tick", "600")
+    assert cluster.shown() == "lasting" and cluster.ask("DBSIZE") == 1
+
+
+def test_a_later_expiry_does_not_change_which_value_is_shown(cluster):
+    cluster.ask("SET k lasting EX 60")
+    cluster.ask("RW.PUT k brief CONTEXT none EX 5")
+    for line in ("EXPIRE k 100", "PERSIST k", "EXPIRE k 1"):
+        assert cluster.ask(line) == 1 and cluster.shown() == "lasting"
+
+
+def test_the_newer_value_is_shown_if_it_lives_as_long(cluster):
+    cluster.ask("SET k first EX 5")
+    cluster.ask("RW.PUT k second CONTEXT none EX 5")
+    assert cluster.shown() == "second"
+
+
+@pytest.mark.parametrize("change", ["GET k", "INCR k", "APPEND k 1", "EXPIRE k 100"])
+def test_clients_see_only_their_own_flags(cluster, change):
+    cluster.ask("RW.PUT k 1 CONTEXT none EX 60 FLAGS 4294967295")
+    cluster.ask(change)
+    cluster.ask("COPY k {k}2")
+    for line in ("RW.GET k", "RW.GET {k}2", "RW.DUMP k", "RW.EXPLAIN k"):
+        reply = repr(cluster.ask(line))
+        assert "4294967295" in reply and str(2**33 - 1) not in reply
+
+
+def test_no_value_is_marked_while_a_member_could_show_the_mark(cluster):
+    cluster.node("a").topology.format = Format.YIELDING_VALUES - 1
+    cluster.ask("RW.PUT k v CONTEXT none EX 60")
+    assert versions.newest(cluster.record()).flags == 0
+
+
+@pytest.mark.parametrize(("write", "shown"), [("RW.PUT k brief CONTEXT none", b"older"), ("SET k brief", None)])
+def test_the_remainder_of_a_value_hides_what_the_value_would(cluster, write, shown):
+    cluster.ask(f"{write} PX 100")
+    dots = DotSource(b"remain", b"0000")
+    older = DotSource(b"absent", b"0000").put(b"", b"older", 1)
+    later_ms = cluster.wall_ms + 200
+    for record in (cluster.record(), DeadState.of(cluster.record(), later_ms).remainder(dots)):
+        assert versions.value_of(versions.merge(record, older), later_ms) == shown
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_through_partitions_a_value_stays_until_it_expires_or_a_writer_has_seen_it(cluster, seed):
+    rng = random.Random(seed)
+    reads, expiries_ms = [("none", [])], {}
+    for step in range(60):
+        name, choice = rng.choice(NODES), rng.random()
+        if step % 20 == 5:
+            cluster.command("cut", rng.choice(["cd", "ae"]))
+            cluster.command("tick", "3000")
+        elif choice < 0.35:
+            reply = fields(cluster.ask("RW.GET k", name))
+            reads.append((reply["context"], [fields(each)["value"] for each in reply["siblings"]]))
+        else:
+            context, seen = rng.choice(reads[-4:])
+            ttl_ms = rng.choice([0, 0, 205, 60_005])
+            put = f"RW.PUT k v{step} CONTEXT {context}" + f" PX {ttl_ms}" * bool(ttl_ms)
+            began_ms = cluster.wall_ms
+            assert "siblings" in cluster.ask(put if choice < 0.8 else f"RW.DEL k CONTEXT {context}", name)
+            expiries_ms = {value: ms for value, ms in expiries_ms.items() if value not in seen}
+            if choice < 0.8:
+                expiries_ms[f"v{step}"] = began_ms + ttl_ms if ttl_ms else float("inf")
+        if step % 20 == 19:
+            for line in ("heal", "tick 3000", "settle"):
+                cluster.command(*line.split())
+            living = {value for value, ms in expiries_ms.items() if ms > cluster.wall_ms}
+            assert set(cluster.siblings(name)) == living
+            assert (cluster.shown(name) is None) == (not living)
