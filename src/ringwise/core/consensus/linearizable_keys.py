@@ -63,7 +63,8 @@ class LinearizableKeys(NodeProtocol):
 
     def write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int, bucket: Bucket | None) -> None:
         """Runs a plain write of a linearizable key as an agreed step. The sink's `stored` gets the new state."""
-        self.write_as(key, step_of(write), level, sink, index, bucket or self._buckets.home)
+        bucket = bucket or self._buckets.home
+        self.write_as(key, step_of(write, bucket.last_wins), level, sink, index, bucket)
 
     def write_again(self, key: bytes, version: Sibling, sink: Sink, index: int, bucket: Bucket | None) -> None:
         """Repeats an ordinary write as an agreed step, because its key has turned out to be linearizable. Some owners have

@@ -240,7 +240,7 @@ class EventRoutes(NodeProtocol):
         if record is None:
             self._loader.load(slot, row_key, again, partial(sink.failed, index))
         elif level.linearizable or is_linearizable(record) or (row_key in self._shared.guarded and not write.derived):
-            step = _announced(key, step_of(write), announcement)
+            step = _announced(key, step_of(write, bucket.last_wins), announcement)
             self._linearizable.write_as(key, step, level, announcement, index, bucket)
         elif is_owner:
             wall_ms = self._now.wall_ms

@@ -106,9 +106,23 @@ def test_the_record_of_a_deletion_is_collected(cluster):
     assert versions.is_dead(cluster.record(), cluster.wall_ms + 1)
 
 
-def test_where_the_last_write_wins_a_deletion_does_too(cluster):
+@pytest.mark.parametrize("name", "ad")
+@pytest.mark.parametrize(("write", "left"), [("RW.PUT k mine", "mine"), ("RW.DEL k", None)])
+def test_a_linearizable_key_refuses_a_write_that_has_not_seen_its_value(cluster, name, write, left):
+    cluster.ask("SET k old NX")
+    context = cluster.context()
+    cluster.ask("SET k newer", "b")
+    assert cluster.ask(f"{write} CONTEXT {context}", name).startswith("-OVERTAKEN")
+    assert cluster.shown() == "newer"
+    assert "siblings" in cluster.ask(f"{write} CONTEXT {cluster.context()}", name)
+    assert cluster.shown() == left
+    assert "siblings" in cluster.ask(f"RW.PUT k again CONTEXT {cluster.context()}", name)
+
+
+@pytest.mark.parametrize("condition", ["", "NX"])
+def test_where_the_last_write_wins_a_deletion_does_too(cluster, condition):
     assert "lww" in cluster.ask("RW.BUCKET SET 0 POLICY lww")
-    cluster.ask("SET k old")
+    cluster.ask(f"SET k old {condition}")
     context = cluster.context()
     cluster.ask("SET k newer")
     cluster.ask(f"RW.DEL k CONTEXT {context}")
