@@ -8,11 +8,17 @@ import json
 import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
+from tempfile import SpooledTemporaryFile
 from typing import IO, Any
 
 BYTE_ORDER_MARK = "\ufeff"
+# An export must fit: a record of 60 MiB, 32 MiB for names of fields that come again with their expiries, and JSON's six
+# bytes for a control character.
+LINE_BYTES_MAX = 600_000_000
 
 _HEAD_BYTES = 8
+_PIECE_CHARACTERS = 1024 * 1024
 _GZIP = b"\x1f\x8b"
 _OTHER_FORMATS = {
     b"PK\x03\x04": "a zip archive; unpack it first",
@@ -42,18 +48,34 @@ def text_of(data: bytes) -> str:
 def lines_of(stream: IO[bytes]) -> Iterator[bytes]:
     """Yields the lines of a file or pipe of any size as UTF-8, after unpacking gzip and converting UTF-16 if necessary.
 
-    Invalid UTF-8 stays as it is, so that the caller can name its line. Raises NoText for a damaged or unsupported file, and
-    OSError if reading fails.
+    Invalid UTF-8 stays as it is, so that the caller can name its line. Raises NoText for a damaged or unsupported file and
+    for a line of more than LINE_BYTES_MAX, and OSError if reading fails.
     """
     with unpacked(stream) as (head, content):
         encoding = json.detect_encoding(head)
         errors = "surrogateescape" if encoding.startswith("utf-8") else "strict"
         try:
-            with io.TextIOWrapper(content, encoding, errors) as lines:
-                for line in lines:  # files that were joined have a mark each
-                    yield line.removeprefix(BYTE_ORDER_MARK).encode("utf-8", "surrogateescape")
+            with io.TextIOWrapper(content, encoding, errors) as text:
+                pieces = iter(partial(text.readline, _PIECE_CHARACTERS), "")
+                for number, piece in enumerate(pieces, 1):  # files that were joined have a mark each
+                    line = piece.removeprefix(BYTE_ORDER_MARK).encode("utf-8", "surrogateescape")
+                    yield line if line.endswith(b"\n") else _whole_line(number, line, pieces)
         except UnicodeError as error:
             raise NoText(f"begins like UTF-16, but is damaged or cut off ({error})") from error
+
+
+def _whole_line(number: int, start: bytes, pieces: Iterator[str]) -> bytes:
+    """Returns the line that begins with `start`, and takes its rest from `pieces`. Raises NoText if it is too long."""
+    with SpooledTemporaryFile(8 * _PIECE_CHARACTERS) as line:  # So a line that is refused takes little memory.
+        line.write(start)
+        for piece in pieces:
+            line.write(piece.encode("utf-8", "surrogateescape"))
+            if line.tell() > LINE_BYTES_MAX:
+                raise NoText(f"has too long a line: line {number} exceeds the limit of {LINE_BYTES_MAX:,} bytes")
+            if piece.endswith("\n"):
+                break
+        line.seek(0)
+        return line.read()
 
 
 @contextmanager

@@ -13,6 +13,8 @@ from hypothesis import strategies as st
 
 from ringwise.admin.transfer.entry import Entry, TransferError, Version, score_text
 from ringwise.admin.transfer.json_lines import BEGIN, END, FileSource, key_lines, library_line
+from ringwise.core.config import WHOLE_BYTES, NodeConfig
+from ringwise.runtime import text_files
 from ringwise.runtime.text_files import lines_of
 
 GOOD = b'{"key":"good","value":"v"}\n'
@@ -113,6 +115,33 @@ def test_a_file_is_read_however_it_was_saved(encoding, end, packed) -> None:
 def test_another_kind_of_file_is_named(data, cause) -> None:
     with pytest.raises(TransferError, match=cause):
         loaded(data)
+
+
+@pytest.mark.parametrize("packed", [bytes, gzip.compress])
+def test_too_long_a_line_is_named_and_not_read_to_its_end(monkeypatch, packed) -> None:
+    monkeypatch.setattr(text_files, "LINE_BYTES_MAX", 1_000, raising=False)
+    monkeypatch.setattr(text_files, "_PIECE_CHARACTERS", 100, raising=False)
+    longest = ('{"key":"a","value":"%s"}\n' % ("é" * 488 + "e")).encode()
+    assert len(longest) == 1_000 and len(loaded(packed(longest + GOOD))[0].versions[0].value) == 977
+    endless = packed(longest + b"\n" + b"x" * 1_000_000)[:-1]  # gzip would complain at its end.
+    for data in (packed(longest + b"\n " + longest), endless):
+        with pytest.raises(TransferError, match=r"^nothing was imported: .*line 3 exceeds the limit of 1,000 bytes$"):
+            loaded(data)
+
+
+def test_long_lines_of_another_kind_are_not_held_together() -> None:
+    lines = iter([b"x" * 2_000_000] * 3)
+    with closing(FileSource()) as source, pytest.raises(TransferError, match="not in the format"):
+        source.load(lines)
+    assert len(list(lines)) == 2
+
+
+def test_the_limit_of_a_line_has_room_for_an_export() -> None:
+    bitmap = bytes(10_000)  # Concurrent writes can make a record larger, but then its values are long.
+    entry = Entry(b"k", [Version("hash", {bitmap: bitmap}), Version("string", bitmap)])
+    (line,) = key_lines("0", entry)
+    assert len(line) < 2 * entry.size_bytes() and entries(line) == [entry]
+    assert 6 * (NodeConfig().siblings_bytes_max + WHOLE_BYTES) < text_files.LINE_BYTES_MAX
 
 
 def test_expired_keys_are_named_and_seconds_are_suspected() -> None:

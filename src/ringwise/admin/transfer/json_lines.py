@@ -43,6 +43,9 @@ FORMAT = 1
 BEGIN = b'{"export":"begin","format":%d}\n' % FORMAT
 END = b'{"export":"end"}\n'
 BAD_LINES_MAX = 10  # an error names at most so many bad lines
+HEAD_BYTES = 1024 * 1024  # No further line is held to tell the kind of a file.
+SHORT_BYTES = 1024  # A longer value with control characters is written as Base64.
+_CONTROL = bytes(range(32)).translate(None, b"\b\t\n\f\r")  # JSON takes six bytes for each of these.
 _SECONDS = range(10**9, 10**11)  # Unix times from 2001 on; as milliseconds, they are before 1974
 _NUMBERED = {str(number) for number in range(NUMBERED_BUCKETS)}
 _BAD_PARTS = f"""
@@ -128,24 +131,31 @@ def _fields_of(version: Version, page: list[Pair]) -> dict[str, object]:
     """
     value: object
     if isinstance(version.value, bytes):
-        value = json_value(version.value)
+        value = _text_of(version.value)
     elif version.type in ("set", "list"):
-        value = [json_value(name if version.type == "set" else element) for name, element in page]
+        value = [_text_of(name if version.type == "set" else element) for name, element in page]
     elif version.type == "stream":
-        value = streams.value_of(streams.with_groups(page, version.value), json_value)
+        value = streams.value_of(streams.with_groups(page, version.value), _text_of)
     elif version.type == "hash":
-        value = [(json_value(name), json_value(each)) for name, each in page]
+        value = [(_text_of(name), _text_of(each)) for name, each in page]
     else:  # JSON has no infinity
-        value = [(json_value(name), text.decode() if isinf(float(text)) else float(text)) for name, text in page]
+        value = [(_text_of(name), text.decode() if isinf(float(text)) else float(text)) for name, text in page]
     expiries = version.field_expiries
     optional = {
         "expires_at_ms": version.expiry_ms,
         "content_type": version.content_type,
         "flags": version.flags,
         "fields_expire_at_ms": expiries
-        and [(json_value(name), int(ms)) for name, _ in page if (ms := expiries.get(name))],
+        and [(_text_of(name), int(ms)) for name, _ in page if (ms := expiries.get(name))],
     }
     return {"value": value, **{name: each for name, each in optional.items() if each}}
+
+
+def _text_of(value: bytes) -> object:
+    """Converts a value for JSON. A long one at most doubles its size, so that its line stays below the limit of an import."""
+    if len(value) > SHORT_BYTES and any(each in value for each in _CONTROL):
+        return {"base64": value}
+    return json_value(value)
 
 
 class FileSource:
@@ -184,7 +194,7 @@ class FileSource:
     def _load(self, lines: Iterable[bytes]) -> list[str]:
         problems: list[str] = []
         numbered = ((number, text) for number, line in enumerate(lines, 1) if (text := line.strip()))
-        head = list(islice(numbered, BAD_LINES_MAX))
+        head = _head_of(numbered)
         if kind := _other_kind([line for _, line in head]):
             return [f"the input {kind}"]
         for number, line in chain(head, numbered):
@@ -279,6 +289,16 @@ class FileSource:
     def missing(self, bucket: str, keys: list[bytes]) -> list[bytes]:
         query = "SELECT 1 FROM lines WHERE bucket = ? AND key = ?"
         return [key for key in keys if not self._database.execute(query, (bucket, key)).fetchone()]
+
+
+def _head_of(numbered: Iterator[tuple[int, bytes]]) -> list[tuple[int, bytes]]:
+    """Takes the first lines: BAD_LINES_MAX of them, or fewer if they reach HEAD_BYTES."""
+    head = []
+    for each in islice(numbered, BAD_LINES_MAX):
+        head.append(each)
+        if sum(len(line) for _, line in head) >= HEAD_BYTES:
+            break
+    return head
 
 
 def _other_kind(head: list[bytes]) -> str | None:
