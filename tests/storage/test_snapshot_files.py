@@ -3,11 +3,12 @@
 import errno
 import io
 import os
+import sys
 import tarfile
 
 import pytest
 
-from ringwise.storage.backups.backup_archive import unpack
+from ringwise.storage.backups.backup_archive import is_uncompressed, unpack
 from ringwise.storage.backups.snapshot_files import can_link, copy_file, describe, pieces_of
 from ringwise.storage.errors import BackupUnusable
 
@@ -47,6 +48,23 @@ def test_no_name_leads_out_of_a_snapshot(places, name):
         copy_file(describe(node, node / "engine/1.sst")._replace(name=name), [b"records"], snapshot, None)
     with pytest.raises(BackupUnusable, match="no file of"):
         unpack(io.BytesIO(tarfile.TarInfo(f"{SNAPSHOT}/{name}").tobuf() + bytes(1024)), snapshot)
+
+
+@pytest.mark.parametrize("form", [tarfile.GNU_FORMAT, tarfile.PAX_FORMAT])
+@pytest.mark.parametrize(("length", "limit"), [(300, "255"), (70_000, "65,536")])
+def test_too_long_a_name_in_an_archive_is_refused(tmp_path, form, length, limit):
+    header = tarfile.TarInfo(f"{SNAPSHOT}/{'a' * length}").tobuf(form)
+    (path := tmp_path / "backup.tar").write_bytes(header[:4096])  # So the longer name cannot be read to its end.
+    with path.open("rb") as stream, pytest.raises(BackupUnusable, match=f"the limit is {limit}$"):
+        unpack(stream, tmp_path)
+    with pytest.raises(BackupUnusable, match=f"the limit is {limit}$"):
+        is_uncompressed(path)
+
+
+def test_an_endless_chain_of_long_names_is_refused(tmp_path):
+    long_name = tarfile.TarInfo("a" * 200).tobuf(tarfile.GNU_FORMAT)[:1024]
+    with pytest.raises(BackupUnusable, match="no whole archive"):
+        unpack(io.BytesIO(long_name * sys.getrecursionlimit()), tmp_path)
 
 
 def test_an_archive_brings_no_links(tmp_path):

@@ -18,6 +18,33 @@ from ringwise.storage.backups.fetched_files import RemoteFile
 from ringwise.storage.backups.snapshot_files import FILE_NAME, SnapshotFile, checked
 from ringwise.storage.errors import BackupUnusable
 
+NAME_LENGTH_MAX = 255  # The path of a backup's file has less than 200 characters.
+HEADER_BYTES_MAX = 64 * 1024  # An extended header has a long name, and whatever attributes a tar program adds.
+_EXTENDED = (
+    tarfile.GNUTYPE_LONGNAME,
+    tarfile.GNUTYPE_LONGLINK,
+    tarfile.XHDTYPE,
+    tarfile.XGLTYPE,
+    tarfile.SOLARIS_XHDTYPE,
+)
+
+
+class _Entry(tarfile.TarInfo):
+    """An entry of an archive that is read. It raises BackupUnusable for a name or a header that is too long."""
+
+    def _proc_member(self, archive: tarfile.TarFile) -> tarfile.TarInfo:
+        """This is tarfile's hook for subclasses. It would read an extended header of any size into memory."""
+        if self.type in _EXTENDED and self.size > HEADER_BYTES_MAX:
+            raise BackupUnusable(
+                f"the archive has a name or header of {self.size:,} bytes; the limit is {HEADER_BYTES_MAX:,}"
+            )
+        entry: tarfile.TarInfo = super()._proc_member(archive)  # type: ignore[misc]
+        if len(entry.name) > NAME_LENGTH_MAX:
+            raise BackupUnusable(
+                f"the archive has a name of {len(entry.name):,} characters; the limit is {NAME_LENGTH_MAX}"
+            )
+        return entry
+
 
 def add_file(stream: BinaryIO, snapshot: str, file: SnapshotFile, pieces: Iterable[bytes]) -> None:
     """Writes one file of a node's snapshot into the tar archive `stream`, below the path `snapshot`. `pieces` yields the
@@ -42,7 +69,7 @@ def first_snapshot(head: bytes) -> str:
     first bytes of the archive. Raises BackupUnusable if they are not those of a tar archive.
     """
     try:
-        with tarfile.open(fileobj=io.BytesIO(head), mode="r|") as archive:
+        with tarfile.open(fileobj=io.BytesIO(head), mode="r|", tarinfo=_Entry) as archive:
             entry = archive.next()
     except tarfile.TarError as error:
         raise BackupUnusable(f"it is no archive of a backup ({error})") from error
@@ -70,11 +97,11 @@ def unpack_small_files(
 
 
 def is_uncompressed(path: Path) -> bool:
-    """Returns whether the path is a regular file that begins as a plain tar archive. Raises OSError."""
+    """Returns whether the path is a regular file that begins as a plain tar archive. Raises BackupUnusable and OSError."""
     if not path.is_file():
         return False
     try:
-        tarfile.open(path, "r:").close()
+        tarfile.open(path, "r:", tarinfo=_Entry).close()
     except tarfile.TarError:
         return False
     return True
@@ -89,7 +116,8 @@ def _unpack(
     """
     skipped = {}
     try:
-        with tarfile.open(fileobj=stream, mode=mode) as archive:
+        # With `stream`, tarfile keeps no list of the entries. Its type stubs lack that option.
+        with tarfile.open(fileobj=stream, mode=mode, tarinfo=_Entry, stream=True) as archive:  # type: ignore[call-overload]
             for entry in archive:
                 if entry.isdir():
                     continue
@@ -106,6 +134,6 @@ def _unpack(
                     continue
                 with target.open("wb") as file:
                     shutil.copyfileobj(content, file)
-    except (tarfile.TarError, EOFError, zlib.error) as error:
+    except (tarfile.TarError, EOFError, zlib.error, RecursionError) as error:
         raise BackupUnusable(f"this is no whole archive of 'ringwise backup -' ({error})") from error
     return skipped
