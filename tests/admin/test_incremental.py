@@ -2,7 +2,7 @@
 
 import io
 import random
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from types import SimpleNamespace
 
@@ -63,9 +63,8 @@ class Store:
             self._request()
             self.data.pop(key, None)
 
-    @contextmanager
-    def upload(self, key, _size):
-        yield (stream := io.BytesIO())
+    def upload(self, key, _size, write):
+        write(stream := io.BytesIO())
         self.write(key, stream.getvalue())
 
 
@@ -84,7 +83,7 @@ def back_up(backups, number, contents, keep=0, finishes=True, warn=pytest.fail):
     """Returns the bytes that it has uploaded."""
     files = {SnapshotFile(each.decode(), len(each), xxh3_128_hexdigest(each)): each for each in contents}
     upload = IncrementalUpload(backups.store, name_of(number), {SNAPSHOT: list(files)}, warn)
-    sent = sum(upload.add(file, [content]) for file, content in files.items())
+    sent = sum(upload.add(file, partial(list, [content])) for file, content in files.items())
     if finishes:
         upload.finish(Summary(State.COMPLETE, 1, 1, [SNAPSHOT]))
     if keep:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
@@ -46,7 +47,7 @@ class Download:
         snapshot, previous = begin_snapshot(directory, self._backup, member.name, member.id)
         try:
             for file, pieces in self._files(member, files, show):
-                copy_file(file, pieces, snapshot, previous)
+                copy_file(file, pieces(), snapshot, previous)
             new_bytes = make_durable(snapshot, previous)[1]
         except BaseException:
             discard_snapshot(snapshot)
@@ -56,7 +57,7 @@ class Download:
 
     def to_stream(self, member: Member, files: Sequence[SnapshotFile], stream: BinaryIO, show: Progress) -> None:
         for file, pieces in self._files(member, files, show):
-            add_file(stream, f"{self._backup}/{snapshot_name(member.name, member.id)}", file, pieces)
+            add_file(stream, f"{self._backup}/{snapshot_name(member.name, member.id)}", file, pieces())
 
     def to_store(self, member: Member, files: Sequence[SnapshotFile], upload: IncrementalUpload, show: Progress) -> int:
         """Uploads the files of a member's snapshot that the store lacks, and returns their size in bytes. Raises StoreError,
@@ -76,7 +77,7 @@ class Download:
 
     def _files(
         self, member: Member, files: Sequence[SnapshotFile], show: Progress
-    ) -> Iterator[tuple[SnapshotFile, Iterator[bytes]]]:
+    ) -> Iterator[tuple[SnapshotFile, Callable[[], Iterator[bytes]]]]:
         total = sum(file.size for file in files)
         done = 0
 
@@ -93,7 +94,7 @@ class Download:
 
         for file in files:
             self._remind()
-            yield file, pieces(file, done)
+            yield file, partial(pieces, file, done)
             done += file.size
 
     def _remind(self) -> None:

@@ -98,16 +98,16 @@ class IncrementalUpload:
                 break
         self._stored = set(shared)
 
-    def add(self, file: SnapshotFile, pieces: Iterable[bytes]) -> int:
-        """Uploads a file with the content `pieces`, and returns its size. Raises BackupUnusable if the content has a wrong
-        digest.
+    def add(self, file: SnapshotFile, pieces: Callable[[], Iterable[bytes]]) -> int:
+        """Uploads a file, and returns its size. Each call of `pieces` gives the content from its beginning. Raises
+        BackupUnusable if the content has a wrong digest.
 
-        If the object store has the file already, it returns 0 without reading `pieces`.
+        If the object store has the file already, it returns 0 without calling `pieces`.
         """
         if file.digest in self._stored:
             return 0
-        with self._store.upload(self._list.key_of(file.digest), file.size) as stream:
-            stream.writelines(checked(file, pieces))
+        key = self._list.key_of(file.digest)
+        self._store.upload(key, file.size, lambda stream: stream.writelines(checked(file, pieces())))
         self._stored.add(file.digest)
         return file.size
 

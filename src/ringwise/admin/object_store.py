@@ -9,19 +9,22 @@ from __future__ import annotations
 import io
 import os
 import re
+import ssl
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from functools import cache
+from pathlib import Path
 from queue import Full, Queue
 from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple, cast
 
 from ringwise.runtime.settings import StartError
 
 if TYPE_CHECKING:
-    from obstore.store import S3Store
+    from obstore.store import ClientConfig, S3Config, S3Store
 
 
 SCHEME = "s3://"
@@ -31,12 +34,15 @@ PARTS_AT_ONCE = 4
 PIECES_WAITING = 8  # of a megabyte, between the download from a node and the upload
 READ_BYTES = 8 * 1024 * 1024
 REQUESTS_AT_ONCE = 8  # This holds for small objects.
-PATIENCE_S = 180.0  # for one request. It is repeated with its first signature, which S3 accepts only for minutes
+PATIENCE_S = 180.0  # for one request, on top of the time in which it sends
+PATIENCE_S_MAX = 540.0  # S3 accepts the request's signature for 15 minutes, and a member keeps its snapshot for ten.
+UPLOAD_TRIES = 5
 FIRST_RETRIES = 3
 PAUSE_S_MIN = 0.1  # The pause between two tries grows from this one, as that of obstore does.
 PAUSE_S_MAX = 15.0
 SILENCE_S = 30.0  # A request that gets no byte for so long is repeated.
 SLOWEST_BYTES_PER_S = 256 * 1024  # obstore counts the time in which it sends as silence, so an upload gets that on top.
+SMALL_BYTES = 256 * 1024  # An object of this size needs no time on top.
 NO_PROFILES = (
     "AWS_PROFILE is ignored; to use the keys of a profile, first run: "
     'eval "$(aws configure export-credentials --format env)"'
@@ -66,6 +72,10 @@ class ReplyCut(ConnectionBroken, StoreBusy):
     """The store has begun its reply, so its address is right."""
 
 
+class RequestTimedOut(ConnectionBroken):
+    """The store has waited in vain for the rest of a request. obstore does not repeat it, because the status is 400."""
+
+
 class ObjectMissing(StoreError):
     """The store has no object with that key."""
 
@@ -88,31 +98,47 @@ class ObjectStore:
         self._bucket = bucket
         self._prefix = prefix
         self._endpoint = _checked_endpoint()
+        self._authorities = _ca_bundle()
         if os.environ.get("AWS_PROFILE"):
             warn(NO_PROFILES)
+        self._client = cache(self._new_client)  # Each client fetches its own credentials, and has its own connections.
         self._impatient = self._client(retries=FIRST_RETRIES)
         self._store = self._client()
         self._has_answered = False
         self.keeps_versions = False  # The reply to a write tells this. A deletion then frees no space.
 
-    def _client(self, retries: int = sys.maxsize, sent_bytes: int = 0) -> S3Store:
+    def _new_client(self, retries: int = sys.maxsize, sent_bytes: int = 0) -> S3Store:
         """Returns a client of obstore. Its timeouts allow for requests that send `sent_bytes` at once."""
         from obstore.store import S3Store  # it takes long to import, and few commands need it
 
-        silence = timedelta(seconds=SILENCE_S + sent_bytes / SLOWEST_BYTES_PER_S)
+        sending_s = sent_bytes / SLOWEST_BYTES_PER_S
+        silence = timedelta(seconds=SILENCE_S + sending_s)
+        patience = timedelta(seconds=min(PATIENCE_S + sending_s, PATIENCE_S_MAX))  # It counts from the first try.
+        config: S3Config = {"disable_bulk_delete": True}  # Some stores lack DeleteObjects.
+        if self._endpoint:
+            config["endpoint"] = self._endpoint
+        # A bucket with Object Lock needs a checksum, and some stores refuse one.
+        if os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "").lower() != "when_required":
+            config["checksum_algorithm"] = os.environ.get("AWS_CHECKSUM_ALGORITHM") or "SHA256"
+        options: ClientConfig = {
+            "allow_http": self._endpoint.lower().startswith("http:"),
+            "read_timeout": silence,
+            "timeout": silence + timedelta(minutes=10),
+        }
+        if self._authorities:
+            options["root_certificate"] = self._authorities
         with self._errors():
             return S3Store(
                 self._bucket,
                 prefix=self._prefix or None,
-                config={"endpoint": self._endpoint} if self._endpoint else None,
-                client_options={
-                    "allow_http": self._endpoint.lower().startswith("http:"),
-                    "read_timeout": silence,
-                    "timeout": silence + timedelta(minutes=10),
-                },
-                retry_config={"max_retries": retries, "retry_timeout": timedelta(seconds=PATIENCE_S)},
-                disable_bulk_delete=True,  # Some stores lack DeleteObjects.
+                config=config,
+                client_options=options,
+                retry_config={"max_retries": retries, "retry_timeout": patience},
             )
+
+    def _writer(self, size: int) -> S3Store:
+        """Returns the client that uploads an object of `size` bytes."""
+        return self._store if size <= SMALL_BYTES else self._client(sent_bytes=_part_bytes(size) * PARTS_AT_ONCE)
 
     @contextmanager
     def _errors(self) -> Iterator[None]:
@@ -125,6 +151,13 @@ class ObjectStore:
             text = str(error).partition("\n\nDebug source")[0]
             if status := _BUSY.search(text):
                 raise StoreBusy(f"{self.url}: the store keeps answering {status[1].strip()}") from error
+            if "<Code>RequestTimeout</Code>" in text:
+                raise RequestTimedOut(
+                    f"{self.url}: the connection stalls, and the store answers RequestTimeout"
+                ) from error
+            if "UnknownIssuer" in str(error):
+                advice = "set AWS_CA_BUNDLE to the PEM file of its authority"
+                raise StoreError(f"{self.url}: the certificate of the store is not trusted; {advice}") from error
             if (broken := _BROKEN.search(text)) and "body" in broken[1]:
                 raise ReplyCut(f"{self.url}: the replies of the store break off") from error
             if broken:
@@ -136,7 +169,8 @@ class ObjectStore:
     def _repeated[T](self, request: Callable[[], T]) -> T:
         """Runs a request, and repeats it for up to PATIENCE_S while its connection breaks.
 
-        obstore has retries of its own, but not for a listing whose reply breaks off, nor for a deletion that gets no reply.
+        obstore has retries of its own, but not for a listing whose reply breaks off, a deletion that gets no reply, or a
+        RequestTimeout.
         """
         deadline_s = time.monotonic() + PATIENCE_S
         pause_s = PAUSE_S_MIN
@@ -206,7 +240,7 @@ class ObjectStore:
         return self._repeated(lambda: self._store.get_range(key, start=start, end=end).to_bytes())
 
     def write(self, key: str, data: bytes) -> None:
-        client = self._client(sent_bytes=len(data))
+        client = self._writer(len(data))
         self._note_version(self._repeated(lambda: client.put(key, data, use_multipart=False))["version"])
 
     def _note_version(self, version: str | None) -> None:
@@ -221,9 +255,24 @@ class ObjectStore:
         with suppress(ObjectMissing):
             self._repeated(lambda: self._store.delete(key))
 
-    @contextmanager
-    def upload(self, key: str, size: int, metadata: dict[str, str] | None = None) -> Iterator[BinaryIO]:
-        """Yields a stream for an object whose `size` is about right. If the block raises, the upload is aborted."""
+    def upload[T](
+        self, key: str, size: int, write: Callable[[BinaryIO], T], metadata: dict[str, str] | None = None
+    ) -> T:
+        """Stores what `write` writes to its stream, which is about `size` bytes, and returns the result of `write`.
+
+        If `write` raises, the upload is aborted. After a RequestTimeout, `write` is called anew for the whole object, because
+        obstore then drops the parts that it has sent.
+        """
+        for _ in range(UPLOAD_TRIES - 1):
+            try:
+                return self._upload_once(key, size, write, metadata)
+            except RequestTimedOut as error:
+                self._warn(f"{error}; uploading {key} again")
+        return self._upload_once(key, size, write, metadata)
+
+    def _upload_once[T](
+        self, key: str, size: int, write: Callable[[BinaryIO], T], metadata: dict[str, str] | None
+    ) -> T:
         pieces: Queue[bytes | BaseException] = Queue(PIECES_WAITING)
 
         def taken() -> Iterator[bytes]:
@@ -233,24 +282,44 @@ class ObjectStore:
                 raise OSError("the backup has failed")
 
         def put() -> None:
-            part_bytes = max(PART_BYTES_MIN, size // PARTS_MAX + 1)
-            client = self._client(sent_bytes=min(size, part_bytes * PARTS_AT_ONCE))
+            part_bytes = _part_bytes(size)
             with self._errors():
-                stored = client.put(
-                    key, taken(), attributes=metadata, chunk_size=part_bytes, max_concurrency=PARTS_AT_ONCE
+                stored = self._writer(size).put(
+                    key,
+                    taken(),
+                    attributes=metadata,
+                    use_multipart=size > part_bytes,
+                    chunk_size=part_bytes,
+                    max_concurrency=PARTS_AT_ONCE,
                 )
             self._note_version(stored["version"])
 
         with ThreadPoolExecutor(1) as pool:
             stream = _Pieces(pieces, upload := pool.submit(put))
             try:
-                yield cast("BinaryIO", stream)
+                result = write(cast("BinaryIO", stream))
             except BaseException as error:
                 with suppress(StoreError):  # it has ended already, and `error` says why
                     stream.hand_over(error)
                 raise
             stream.hand_over(b"")
             upload.result()
+        return result
+
+
+def _part_bytes(size: int) -> int:
+    return max(PART_BYTES_MIN, size // PARTS_MAX + 1)
+
+
+def _ca_bundle() -> bytes:
+    """Returns the certificates in the file that AWS_CA_BUNDLE names, or b"" if it is not set. Raises StoreError."""
+    if not (path := os.environ.get("AWS_CA_BUNDLE")):
+        return b""
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(path)  # obstore's error names no file.
+        return Path(path).read_bytes()
+    except OSError as error:
+        raise StoreError(f"AWS_CA_BUNDLE must name a PEM file of certificates; {path}: {error.strerror}") from error
 
 
 def _checked_endpoint() -> str:

@@ -11,7 +11,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO
@@ -111,12 +110,14 @@ class S3Backups:
                     show(done_bytes / total_bytes)
         return skipped
 
-    def upload_archive(
-        self, name: str, state: State, ended_ms: int, size: int
-    ) -> tuple[str, AbstractContextManager[BinaryIO]]:
-        """Returns the key for the archive of a new backup, and a context manager whose stream uploads that archive."""
+    def upload_archive[T](
+        self, name: str, state: State, ended_ms: int, size: int, write: Callable[[BinaryIO], T]
+    ) -> tuple[T, str]:
+        """Uploads the archive of a new backup, which `write` writes, perhaps several times. Returns the result of `write`,
+        and the key of the archive.
+        """
         key = f"{name}{'.partial' * (state != State.COMPLETE)}{ARCHIVE}"
-        return key, self.store.upload(key, size, {_STATE: state.value, _ENDED_MS: str(ended_ms)})
+        return self.store.upload(key, size, write, {_STATE: state.value, _ENDED_MS: str(ended_ms)}), key
 
     def prune(self, document: Document, newest: str, keep: Keep) -> list[str]:
         """Removes the outdated backups, and the files that no backup needs. Returns the names of the removed backups.

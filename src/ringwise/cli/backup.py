@@ -112,14 +112,17 @@ def backup(
     if isinstance(target, Path) and not download:
         prepared = _make_snapshots(clients, failures, "PREPARE", name, str(target))
         results = _finish_on_nodes(clients, failures, name, prepared, partial)
-    elif isinstance(target, S3Backups):
-        staged = _make_snapshots(clients, failures, "STAGE", name)
-        upload = _upload_new_files if incremental else _upload_archive
-        results, key = upload(clients, failures, document, name, staged, target, partial)
-        place = f"{target.store.url}/{key}"
     else:
         staged = _make_snapshots(clients, failures, "STAGE", name)
-        results = _download(clients, failures, name, staged, target, partial)
+        try:
+            if isinstance(target, S3Backups):
+                upload = _upload_new_files if incremental else _upload_archive
+                results, key = upload(clients, failures, document, name, staged, target, partial)
+                place = f"{target.store.url}/{key}"
+            else:
+                results = _download(clients, failures, name, staged, target, partial)
+        finally:
+            _discard({member: clients[member] for member in staged}, name)
     state = _state_of(document, name, results, failures, partial)
     if failures:
         click.echo(f"{failure_text(failures)}. {risk_text(document, {member.id for member in results})}", err=True)
@@ -258,11 +261,13 @@ def _upload_archive(
     archive.
     """
     state = partial_state(document, {member.id for member in staged}) if failures else State.COMPLETE
-    key, upload = target.upload_archive(name, state, wall_ms(), sum(each["bytes"] for each in staged.values()))
-    with upload as stream:
+
+    def write(stream: BinaryIO) -> Results:
         results = _download(clients, failures, name, staged, stream, partial)
         _state_of(document, name, results, failures, partial)
-    return results, key
+        return results
+
+    return target.upload_archive(name, state, wall_ms(), sum(each["bytes"] for each in staged.values()), write)
 
 
 def _upload_new_files(
@@ -279,12 +284,8 @@ def _upload_new_files(
     """
     ended_ms = wall_ms()
     names = {member: snapshot_name(member.name, member.id) for member in staged}
-    try:
-        _state_of(document, name, staged, failures, partial)
-        upload = IncrementalUpload(target.store, name, {names[each]: _files_of(staged[each]) for each in staged}, warn)
-    except BaseException:
-        _discard({member: clients[member] for member in staged}, name)
-        raise
+    _state_of(document, name, staged, failures, partial)
+    upload = IncrementalUpload(target.store, name, {names[each]: _files_of(staged[each]) for each in staged}, warn)
     results = _download(clients, failures, name, staged, upload, partial)
     state = _state_of(document, name, results, failures, partial)
     size = sum(each["bytes"] for each in results.values())
@@ -330,8 +331,6 @@ def _download(
                     end_archive(target)
     except OSError as error:
         raise click.ClickException(f"backup {name} cannot be written: {error}") from error
-    finally:
-        _discard(clients, name)
     return results
 
 

@@ -127,10 +127,40 @@ def test_an_upload_that_breaks_removes_no_good_backup(s3, source, monkeypatch, f
         patch.setattr(Download, "_read", breaking)
         patch.setattr("ringwise.admin.object_store.PART_BYTES_MIN", 5 << 20)
         patch.setattr("ringwise.admin.object_store.PATIENCE_S", 1.0)  # the parts of an aborted upload are tried again
+        patch.setattr("ringwise.admin.object_store.SLOWEST_BYTES_PER_S", 1 << 30)
         ringwise(*backup, code=1)
     assert objects(s3, fault) == good and not s3.list_multipart_uploads(Bucket="vault").get("Uploads")
     assert "removed: " in ringwise(*backup)
     assert len(objects(s3, fault)) == 2 and objects(s3, fault)[0] > good[0]
+
+
+@pytest.mark.parametrize(
+    ("fault", "options"),
+    [
+        ("RequestTimeout", []),
+        pytest.param("RequestTimeout", ["--incremental"], marks=pytest.mark.long),
+        pytest.param("InternalError", [], marks=pytest.mark.long),
+    ],
+)
+def test_one_failed_request_ends_no_backup_and_each_part_has_a_checksum(source, monkeypatch, fault, options):
+    from moto.s3.responses import S3Response  # It takes long to import.
+
+    put, faults, checksums = S3Response._key_response_put, iter([fault]), []
+
+    def failing_once(self, *arguments):
+        checksums.append(self.headers.get("x-amz-checksum-sha256"))
+        if int(self.headers["Content-Length"]) > 1 << 20 and next(faults, None):
+            return 400 if fault == "RequestTimeout" else 500, {}, f"<Error><Code>{fault}</Code></Error>"
+        return put(self, *arguments)
+
+    monkeypatch.setattr(S3Response, "_key_response_put", failing_once)
+    monkeypatch.setattr("ringwise.admin.object_store.PART_BYTES_MIN", 5 << 20)
+    monkeypatch.setattr("ringwise.admin.object_store.PATIENCE_S", 0.0)  # So each answer comes late.
+    url = f"s3://vault/{fault.lower()}{len(options)}"  # obstore takes a reply with "InternalError" in its key for an error.
+    told = ringwise("backup", url, *options, "--port", source.port)
+    assert not list(faults) and all(checksums)
+    assert ("uploading" in told) == (fault == "RequestTimeout")
+    assert "has the snapshots of all members" in ringwise("check", url)
 
 
 @pytest.mark.long

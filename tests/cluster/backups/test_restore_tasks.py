@@ -5,6 +5,7 @@ import shutil
 import tarfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from importlib import import_module
 from threading import Barrier
 
@@ -59,7 +60,7 @@ def places(source):
         upload = IncrementalUpload(ObjectStore("s3://vault/ranges/incremental", print), name, files, print)
         for snapshot in snapshots:
             for file in files[snapshot.name]:
-                upload.add(file, pieces_of(snapshot / file.name))
+                upload.add(file, partial(pieces_of, snapshot / file.name))
         upload.finish(Summary(State.COMPLETE, 1, 1, list(files)))
         yield {
             "file": source / "lsm.tar",
