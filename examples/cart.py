@@ -1,7 +1,7 @@
 """A shopping cart that loses nothing: two devices change it at the same time, and both changes stand.
 
-This is what Amazon built Dynamo for. The cart is one value, in JSON. Each writer passes on the context of what it has
-read; two who had not seen each other leave two versions side by side, *siblings*, and the next reader merges them.
+This is what Amazon built Dynamo for. The cart is one value, in JSON. Each device writes with what it has `seen`, even if that
+was no cart at all. Two that have not seen each other leave two values side by side, *siblings*, and the next reader merges them.
 
     .venv/bin/python examples/cart.py
 """
@@ -27,43 +27,41 @@ def merged(siblings: tuple[Sibling, ...]) -> bytes:
 
 
 class Device:
-    """A phone or a laptop: it shows the cart, and writes what was changed in what it shows."""
+    """A phone or a laptop: it shows the cart, and changes what it shows."""
 
     def __init__(self, kv: Client) -> None:
         self._kv = kv
+        self._seen: Reply | None = None
         self._cart: Cart = {}
-        self._context: bytes | None = None
 
     def look(self) -> Cart:
-        reply: Reply | None = self._kv.get(KEY, resolve=merged)  # siblings are merged, and the merger is written
-        if reply is not None:
-            self._cart, self._context = json.loads(reply.value), reply.context
+        self._seen = self._kv.get(KEY, resolve=merged)  # It merges the siblings, and writes the result.
+        self._cart = {} if self._seen is None else json.loads(self._seen.value)
         return self._cart
 
     def add(self, thing: str, count: int = 1) -> None:
         self._cart[thing] = self._cart.get(thing, 0) + count
-        written = self._kv.put(KEY, json.dumps(self._cart), context=self._context, content_type="application/json")
-        self._context = written.context or self._context  # None: somebody else has written too; the next look shows it
+        self._kv.put(KEY, json.dumps(self._cart), seen=self._seen, content_type="application/json")
 
 
 def main() -> None:
-    with Client(NODES) as kv, Client(NODES[::-1]) as other:  # each talks to another node
+    with Client(NODES) as kv, Client(NODES[::-1]) as other:  # Each talks to another node.
         kv.delete(KEY)
         phone, laptop = Device(kv), Device(other)
+        print("at first, both see", phone.look(), laptop.look())
         phone.add("apples", 3)
-        print("the laptop sees", laptop.look())
+        laptop.add("pears")
+        print("siblings:", *(sibling.value.decode() for sibling in kv.get(KEY).siblings), sep="\n  ")
+        print("then both see", phone.look(), laptop.look())
 
         print("\nNow kill a node (`kill -9` a pid that `make up` printed), or don't. Then press Enter.", flush=True)
         sys.stdin.readline()
 
-        phone.add("pears")  # neither has seen what
-        laptop.add("a melon")  # the other one did
-        reply = kv.get(KEY)
-        assert reply is not None
-        print("siblings:", *(sibling.value.decode() for sibling in reply.siblings), sep="\n  ")
-        print("\nthe phone sees", phone.look())
-        print("the laptop sees", laptop.look())
-        assert phone.look() == {"apples": 3, "pears": 1, "a melon": 1}
+        print("the phone still sees", phone.look())
+        phone.add("a melon")  # Neither sees what
+        laptop.add("pears")  # the other one does.
+        print("in the end, both see", phone.look(), laptop.look())
+        assert phone.look() == {"apples": 3, "pears": 2, "a melon": 1}
 
 
 if __name__ == "__main__":

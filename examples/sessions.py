@@ -1,65 +1,78 @@
-"""Web sessions: unmodified Flask-Session, which asks for a Redis, on a cluster that has no primary to lose.
+"""Web sessions that outlive a node: they expire when idle, lose no change, and stay ended after a logout.
 
-Sessions are written at `quorum`, so whoever answers the next request of a user, through whatever node, sees the last
-one. Flask-Session uses GET, SET with EX, and DEL: all of it works. Two requests of one user at the same time write
-the whole session each, and the later one stays, here as with Redis.
+A session is one value in JSON. A change is written only if the session is still as it was read, and is tried again otherwise.
+So a slow request neither overwrites a quicker one, nor brings back a session after its logout.
 
-    .venv/bin/pip install Flask Flask-Session
     .venv/bin/python examples/sessions.py
 """
 
-from any_node import NODES, pause, redis_of
-from flask import Flask, session
-from flask_session import Session
+import json
+import secrets
+import sys
+from collections.abc import Callable
+
+from ringwise import Client
+from ringwise.client import ContextOvertaken
+
+NODES = sys.argv[1:] or ["127.0.0.1:7379", "127.0.0.1:7380", "127.0.0.1:7381"]
+IDLE_S = 1800
+JSON = "application/json"
+Session = dict[str, object]
 
 
-def web_server(nodes: list[str]) -> Flask:
-    app = Flask(__name__)
-    app.config.update(SESSION_TYPE="redis", SESSION_REDIS=redis_of(nodes), SESSION_KEY_PREFIX="example:session:")
-    Session(app)
+class Sessions:
+    """The sessions as one web server sees them."""
 
-    @app.get("/login/<user>")
-    def login(user: str) -> str:
-        session["user"] = user
-        return f"hello {user}"
+    def __init__(self, kv: Client) -> None:
+        self._kv = kv
 
-    @app.get("/")
-    def home() -> str:
-        if "user" not in session:
-            return "who are you?"
-        session["visits"] = session.get("visits", 0) + 1
-        return f"{session['user']}, visit {session['visits']}"
+    def log_in(self, user: str) -> str:
+        """Returns the key of a new session, which the browser gets as a cookie."""
+        key = f"example:session:{secrets.token_urlsafe()}"
+        self._kv.put(key, json.dumps({"user": user}), ttl=IDLE_S, content_type=JSON)
+        return key
 
-    @app.get("/logout")
-    def logout() -> str:
-        session.clear()
-        return "goodbye"
+    def visit(self, key: str) -> Session | None:
+        """Returns the session and renews its time to live, or returns None if it has ended."""
+        reply = self._kv.get(key) if self._kv.expire(key, IDLE_S) else None
+        return None if reply is None else json.loads(reply.value)
 
-    return app
+    def change(self, key: str, edit: Callable[[Session], None]) -> bool:
+        """Changes a session, and returns False if it has ended."""
+        while (reply := self._kv.get(key)) is not None:
+            session = json.loads(reply.value)
+            edit(session)
+            try:
+                self._kv.put(key, json.dumps(session), seen=reply, if_current=True, keep_ttl=True, content_type=JSON)
+            except ContextOvertaken:
+                continue
+            return True
+        return False
+
+    def log_out(self, key: str) -> None:
+        self._kv.delete(key)
 
 
 def main() -> None:
-    # Two web servers, each with another node first. The browser keeps one cookie and is sent to either.
-    one, other = web_server(NODES).test_client(), web_server(NODES[::-1]).test_client()
+    with Client(NODES) as kv, Client(NODES[::-1]) as other_kv:  # Each talks to another node.
+        one, other = Sessions(kv), Sessions(other_kv)
+        key = one.log_in("ada")
+        print("the other web server sees", other.visit(key))
 
-    def visit(server: int, path: str) -> None:
-        browser = (one, other)[server]
-        reply = browser.get(path)
-        cookie = browser.get_cookie("session")
-        if cookie is not None:
-            (other, one)[server].set_cookie("session", cookie.value)
-        print(f"web server {server + 1}, {path}: {reply.text}")
-        assert reply.status_code == 200
+        print("\nNow kill a node (`kill -9` a pid that `make up` printed), or don't. Then press Enter.", flush=True)
+        sys.stdin.readline()
 
-    visit(0, "/")
-    visit(0, "/login/ada")
-    visit(0, "/")
-    visit(1, "/")
-    pause("\nNow kill a node (`kill -9` a pid that `make up` printed), or don't")
-    visit(0, "/")
-    visit(1, "/")
-    visit(1, "/logout")
-    visit(0, "/")
+        def choose_language_slowly(session: Session) -> None:
+            if "theme" not in session:
+                other.change(key, lambda meanwhile: meanwhile.update(theme="dark"))
+            session["language"] = "it"
+
+        one.change(key, choose_language_slowly)
+        print(f"after two requests at once, it expires in {kv.ttl(key) / 60:.0f} minutes:", one.visit(key))
+
+        is_changed = one.change(key, lambda _: other.log_out(key))
+        print("a request that a logout has overtaken:", "written" if is_changed else "refused")
+        print("after the logout:", one.visit(key))
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ from tests.client.requests import ADDRESSES, decoded
 
 from ringwise import AsyncClient, Client
 from ringwise.client import commands, errors
+from ringwise.client.commands import Value
 from ringwise.client.exchange import Exchange
 from ringwise.client.pipeline import batches
 from ringwise.client.results import Written
@@ -41,7 +42,7 @@ WRITTEN = decoded(encode({"version": "ab:1", "siblings": 1, "context": "c"}, 2))
 def test_a_put_is_the_request_that_the_server_reads(
     key: bytes, value: bytes, ttl: float | None, context: bytes | None
 ) -> None:
-    wire = commands.put(key, value, "all", ttl=ttl, context=context, content_type="text/plain", flags=7).wire
+    wire = commands.put(key, Value.checked(value, "text/plain", 7, ttl), "all", context).wire
     (request,) = RequestParser().feed(wire)
     assert request[:5] == [b"RW.AT", b"all", b"RW.PUT", key, value]
     options = dict(zip(request[5::2], request[6::2], strict=True))
@@ -107,11 +108,11 @@ def test_a_read_is_asked_elsewhere_and_a_node_that_failed_is_spared() -> None:
 
 
 def test_a_write_that_was_sent_is_not_sent_again() -> None:
-    call = exchange(commands.put("k", "v", None))
+    call = exchange(commands.put("k", Value.checked("v"), None))
     call.begin(0.0)
     call.lost([], ConnectionResetError("gone"), 0.1, sent=True)
     assert not call.pending and isinstance(call.outcomes[0], errors.UnknownOutcome)
-    call = exchange(commands.put("k", "v", None))
+    call = exchange(commands.put("k", Value.checked("v"), None))
     call.begin(0.0)
     call.lost([], TimeoutError(), 8.0, sent=True)
     assert isinstance(call.outcomes[0], errors.WriteTimedOut) and isinstance(call.outcomes[0], TimeoutError)
@@ -119,7 +120,7 @@ def test_a_write_that_was_sent_is_not_sent_again() -> None:
 
 @pytest.mark.parametrize("refusal", ["NOQUORUM 1 of 2", "TRYAGAIN full", "CLUSTERDOWN forming", "READONLYNODE log"])
 def test_a_write_that_was_refused_is_offered_to_the_others(refusal: str) -> None:
-    call = exchange(commands.put("k", "v", None))
+    call = exchange(commands.put("k", Value.checked("v"), None))
     asked = []
     while call.pending:
         call.begin(0.0)
@@ -131,7 +132,7 @@ def test_a_write_that_was_refused_is_offered_to_the_others(refusal: str) -> None
 
 
 def test_a_refusal_says_more_than_a_dead_node() -> None:
-    call = exchange(commands.put("k", "v", "all"))
+    call = exchange(commands.put("k", Value.checked("v"), "all"))
     while call.pending:
         call.begin(0.0)
         if call.pending and call.address == NODES[1]:
@@ -142,7 +143,7 @@ def test_a_refusal_says_more_than_a_dead_node() -> None:
 
 
 def test_nobody_answers_the_phone() -> None:
-    call = exchange(commands.put("k", "v", None))
+    call = exchange(commands.put("k", Value.checked("v"), None))
     pauses = []
     while call.pending:
         pauses.append(call.begin(1.0))
@@ -153,7 +154,7 @@ def test_nobody_answers_the_phone() -> None:
 
 
 def test_a_pipeline_that_breaks_off_keeps_what_was_answered() -> None:
-    call = exchange(*(commands.put(f"k{at}", "v", None) for at in range(3)))
+    call = exchange(*(commands.put(f"k{at}", Value.checked("v"), None) for at in range(3)))
     call.begin(0.0)
     call.lost([WRITTEN, hiredis.ReplyError("ERR too long")], ConnectionResetError(), 0.0, sent=True)
     assert not call.pending
@@ -165,7 +166,7 @@ def test_a_silent_node_leaves_a_read_time_for_another() -> None:
     call = exchange(commands.get("k", None))
     call.begin(0.0)
     assert call.attempt_deadline == 4.0
-    write = exchange(commands.put("k", "v", None))
+    write = exchange(commands.put("k", Value.checked("v"), None))
     write.begin(0.0)
     assert write.attempt_deadline == 8.0
 
@@ -211,7 +212,7 @@ def test_what_is_no_address(text: str) -> None:
 
 @given(st.lists(st.integers(0, 100_000), max_size=300))
 def test_batches_are_bounded_and_lose_nothing(sizes: list[int]) -> None:
-    asked = [commands.put("k", b"x" * size, None) for size in sizes]
+    asked = [commands.put("k", Value.checked(b"x" * size), None) for size in sizes]
     cut = list(batches(asked))
     assert [command for batch in cut for command in batch] == asked
     assert all(len(batch) == 1 or sum(len(c.wire) for c in batch) <= 256 * 1024 for batch in cut)
@@ -224,7 +225,7 @@ def test_bad_arguments_are_told_before_anything_is_sent() -> None:
     with pytest.raises(TypeError, match="level is a str, not bytes"):
         commands.get("k", b"one")  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="content_type is a str, not bytes"):
-        commands.put("k", "v", None, content_type=b"text/plain")  # type: ignore[arg-type]
+        Value.checked("v", content_type=b"text/plain")  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="an address is a str"):
         parse_address(7379)  # type: ignore[arg-type]
 
@@ -232,9 +233,9 @@ def test_bad_arguments_are_told_before_anything_is_sent() -> None:
 @pytest.mark.parametrize("ttl", [0, -1, float("inf"), float("nan"), 1e11, 10**400])
 def test_a_time_to_live_that_cannot_be_names_its_limit(ttl: float) -> None:
     with pytest.raises(ValueError, match="at most 10000000000"):
-        commands.put("k", "v", None, ttl=ttl)
+        Value.checked("v", ttl=ttl)
     with pytest.raises(TypeError, match="not str"):
-        commands.put("k", "v", None, ttl="5")  # type: ignore[arg-type]
+        Value.checked("v", ttl="5")  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("make", [Client, AsyncClient])
@@ -283,7 +284,7 @@ def test_spread_reads_avoid_a_failed_node_and_leave_the_writes_where_they_are() 
         read.begin(0.0)
         read.answered([1])
         readers.add(read.address)
-        write = Exchange([commands.put("k", "v", None)], routing, 8.0)
+        write = Exchange([commands.put("k", Value.checked("v"), None)], routing, 8.0)
         write.begin(0.0)
         assert write.address == NODES[0]
     assert readers == set(NODES[:2])

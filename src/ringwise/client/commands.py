@@ -151,46 +151,62 @@ def persist(key: Text, level: str | None) -> Command[bool]:
     return request((b"PERSIST", as_bytes(key, "key")), level, True, bool)
 
 
+@dataclass(frozen=True, slots=True)
+class Value:
+    """What a put writes, as words of RW.PUT."""
+
+    words: tuple[bytes, ...]
+    keeps_ttl: bool = False  # The time to live is still to be read.
+
+    @classmethod
+    def checked(
+        cls, value: Text, content_type: str = "", flags: int = 0, ttl: float | None = None, keep_ttl: bool = False
+    ) -> Value:
+        """Returns the value with its options. Raises TypeError or ValueError if one is invalid."""
+        if keep_ttl and ttl is not None:
+            raise ValueError("pass ttl or keep_ttl, but not both")
+        words = [as_bytes(value, "value")]
+        if content_type:
+            words += (b"TYPE", _text(content_type, "content_type"))
+        if checked_count(flags, "flags", 0, FLAGS_MAX):
+            words += (b"FLAGS", b"%d" % flags)
+        if ttl is not None:
+            words += (b"PX", milliseconds(ttl))
+        return cls(tuple(words), keep_ttl)
+
+    def living(self, left: float | None) -> Value:
+        """Returns the value with the seconds that another has left to live. None is for ever."""
+        return Value(self.words if left is None else (*self.words, b"PX", b"%d" % max(1, round(left * 1000))))
+
+
 def put(
-    key: Text,
-    value: Text,
-    level: str | None,
-    *,
-    ttl: float | None = None,
-    context: bytes | None = None,
-    if_current: bool = False,
-    content_type: str = "",
-    flags: int = 0,
+    key: Text, value: Value, level: str | None, context: bytes | None = None, if_current: bool = False
 ) -> Command[Written]:
-    arguments = [b"RW.PUT", as_bytes(key, "key"), as_bytes(value, "value")]
+    arguments = [b"RW.PUT", as_bytes(key, "key"), *value.words]
     if context is not None:
         arguments += (b"CONTEXT", context)
     if if_current:
         if context is None:
-            raise ValueError("if_current needs the context of a read")
+            raise ValueError("if_current needs the context of a read, or seen=")
         arguments.append(b"IFCURRENT")
-    if content_type:
-        arguments += (b"TYPE", _text(content_type, "content_type"))
-    if checked_count(flags, "flags", 0, FLAGS_MAX):
-        arguments += (b"FLAGS", b"%d" % flags)
-    if ttl is not None:
-        arguments += (b"PX", milliseconds(ttl))
     return request(tuple(arguments), level, True, read_written)
 
 
-def create(key: Text, value: Text, ttl: float | None) -> Command[bool]:
-    """Builds a SET NX. Its result is True if the key did not exist, and has the value now."""
-    expiry = () if ttl is None else (b"PX", milliseconds(ttl))
-    arguments = (b"SET", as_bytes(key, "key"), as_bytes(value, "value"), b"NX", *expiry)
-    return request(arguments, None, True, lambda reply: reply is not None)
+def context_if_missing(key: Text, level: str | None) -> Command[bytes | None]:
+    """Builds an RW.GET. Its result is the context of a missing key, or None if the key exists."""
+
+    def read(reply: list[Any]) -> bytes | None:
+        fields = mapping(reply)
+        return None if fields[b"siblings"] else bytes(fields[b"context"])
+
+    return request((b"RW.GET", as_bytes(key, "key")), level, False, read)
 
 
 def merge(key: Text, value: bytes, level: str | None, seen: Reply) -> Command[Written]:
     """Builds a put that replaces all siblings of the read `seen`. It keeps the time to live, content type and flags of the
-    newest sibling.
+    first sibling.
     """
-    ttl = None if seen.ttl is None else max(0.001, seen.ttl)
-    return put(key, value, level, ttl=ttl, context=seen.context, content_type=seen.content_type, flags=seen.flags)
+    return put(key, Value.checked(value, seen.content_type, seen.flags).living(seen.ttl), level, seen.context)
 
 
 def delete(key: Text, level: str | None, context: bytes | None) -> Command[Written]:

@@ -10,6 +10,8 @@ from ringwise.client.types import AMOUNT_MAX
 
 
 class StreamEntry(NamedTuple):
+    """An entry of a stream."""
+
     id: str
     fields: dict[bytes, bytes]
 

@@ -417,7 +417,7 @@ class BadContext(Refused):
 
 
 class ContextOvertaken(Refused):
-    """A write with IFCURRENT, or with a context on a linearizable key: the key was written or deleted after its context was read (V1)."""
+    """The key was written or deleted after the context of a write was read, and the write may leave no sibling (V1, V10)."""
 
     code = "OVERTAKEN"
     text = "the key was written or deleted after this context was read, nothing was changed; read it again, and decide again"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -17,14 +18,19 @@ EXAMPLES = Path(__file__).parents[3] / "examples"
 SAID: dict[str, tuple[list[str], str]] = {
     "cart": (
         [
-            'the laptop sees {"apples": 3}',
-            '\n  {"apples": 3, "a melon": 1}\n  {"apples": 3, "pears": 1}\n',
-            'the phone sees {"a melon": 1, "apples": 3, "pears": 1}',
+            "at first, both see {} {}",
+            '\n  {"pears": 1}\n  {"apples": 3}\n',
+            'then both see {"apples": 3, "pears": 1} {"apples": 3, "pears": 1}',
+            'in the end, both see {"a melon": 1, "apples": 3, "pears": 2}',
         ],
         "",
     ),
     "configuration": (
-        ["banner was set twice", "somebody else has changed this group", "with two nodes of three: Open again True"],
+        ["meanwhile: again", '{"currency": "EUR", "banner": "Sale!", "opening": "08:00"}', "the banner is now Open again"],
+        "",
+    ),
+    "sessions": (
+        ['30 minutes: {"user": "ada", "theme": "dark", "language": "it"}', "overtaken: refused", "after the logout: None"],
         "",
     ),
     "django_cache": (
@@ -34,7 +40,7 @@ SAID: dict[str, tuple[list[str], str]] = {
     "leaderboard": (["of 600 points:", "after the second turn", "ada is at rank 0", "points counted"], ""),
     "page_cache": (["</h1>  rendered\n", "/: <h1>/</h1>  from the cache\n/about: <h1>/about</h1>  from the cache\n"], ""),
     "rate_limiter": (["25 requests one after another: 20 let in", "the next one is refused", "a window later: let in"], ""),
-    "sessions": (
+    "flask_sessions": (
         ["ada, visit 2", "ada, visit 3", "ada, visit 4", "/logout: goodbye\nweb server 1, /: who are you?"],
         "flask_session",
     ),
@@ -103,3 +109,9 @@ def test_an_example_goes_on_when_the_node_it_talks_to_is_killed(name: str, clust
     assert example.returncode == 0, said
     for each in words:
         assert each in said.replace("'", '"') if '"' in each else each in said, said
+
+
+@pytest.mark.parametrize("name", ["cart", "configuration", "sessions"])
+def test_a_service_needs_no_other_library_than_our_client(name: str) -> None:
+    imported = re.findall(r"^(?:from|import) (\w+)", (EXAMPLES / f"{name}.py").read_text(), re.MULTILINE)
+    assert set(imported) - sys.stdlib_module_names == {"ringwise"}

@@ -17,7 +17,7 @@ from tests.cluster.conftest import free_base
         ("docs/operate/datacenters.md", 14),
         ("docs/start/first-hour.md", 24),
         ("docs/operate/resize.md", 8),
-        ("docs/use/recipes.md", 24),
+        ("docs/use/recipes.md", 17),
         ("docs/use/locks.md", 11),
         ("docs/internals/pictures.md", 13),
     ],

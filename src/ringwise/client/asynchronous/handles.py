@@ -95,12 +95,15 @@ class AsyncSet(AsyncHandle):
         return await self._run(types.remove(self._key, members, level or self._level), timeout)
 
     async def contains(self, member: Text, *, level: str | None = None, timeout: float | None = None) -> bool:
+        """Returns whether the set has the member."""
         return await self._run(types.contains(self._key, member, level or self._level), timeout)
 
     async def members(self, *, level: str | None = None, timeout: float | None = None) -> set[bytes]:
+        """Returns all members."""
         return await self._run(types.members(self._key, level or self._level), timeout)
 
     async def size(self, *, level: str | None = None, timeout: float | None = None) -> int:
+        """Returns the number of members."""
         return await self._run(types.size(self._key, level or self._level), timeout)
 
     async def pop(self, count: int = 1, *, level: str | None = None, timeout: float | None = None) -> set[bytes]:
@@ -133,6 +136,7 @@ class AsyncMap(AsyncHandle):
         return await self._run(types.get_field(self._key, field, level or self._level), timeout)
 
     async def contains(self, field: Text, *, level: str | None = None, timeout: float | None = None) -> bool:
+        """Returns whether the hash has the field."""
         return await self._run(types.has_field(self._key, field, level or self._level), timeout)
 
     async def items(self, *, level: str | None = None, timeout: float | None = None) -> dict[bytes, bytes]:
@@ -152,6 +156,7 @@ class AsyncMap(AsyncHandle):
         return await self._run(types.increment_field(self._key, field, amount, level or self._level), timeout)
 
     async def size(self, *, level: str | None = None, timeout: float | None = None) -> int:
+        """Returns the number of fields."""
         return await self._run(types.count_fields(self._key, level or self._level), timeout)
 
     # blocking: def __getitem__(self, field: Text) -> bytes:
@@ -206,6 +211,7 @@ class AsyncList(AsyncHandle):
         return await self._run(types.remove_element(self._key, element, level or self._level), timeout)
 
     async def size(self, *, level: str | None = None, timeout: float | None = None) -> int:
+        """Returns the number of elements."""
         return await self._run(types.count_elements(self._key, level or self._level), timeout)
 
     # blocking: def __len__(self) -> int:
@@ -260,6 +266,7 @@ class AsyncLeaderboard(AsyncHandle):
         return await self._run(types.remove_scores(self._key, members, level or self._level), timeout)
 
     async def size(self, *, level: str | None = None, timeout: float | None = None) -> int:
+        """Returns the number of members."""
         return await self._run(types.count_scores(self._key, level or self._level), timeout)
 
     # blocking: def __len__(self) -> int:
@@ -354,6 +361,7 @@ class AsyncStream(AsyncHandle):
                 return entries
 
     async def size(self, *, level: str | None = None, timeout: float | None = None) -> int:
+        """Returns the number of entries."""
         return await self._run(streams.size(self._key, level or self._level), timeout)
 
     # blocking: def __len__(self) -> int:

@@ -33,7 +33,7 @@ class AsyncKeyLock:
         self._ttl = ttl
         self._wait = inf if wait is None else commands.checked_timeout(wait)
         self._owner = secrets.token_bytes(OWNER_BYTES)
-        self.token = 0  # greater than that of every earlier holder; 0 before the lock was taken
+        self.token = 0  #: The fencing token: greater than that of every earlier holder, or 0 before the lock is taken.
 
     async def acquire(self) -> bool:
         """Waits for the lock, and returns whether this client has it.

@@ -26,13 +26,14 @@ from ringwise.client.blocking.handles import (
 from ringwise.client.blocking.lock import KeyLock
 from ringwise.client.blocking.pool import Pool
 from ringwise.client.blocking.watch import states
-from ringwise.client.commands import Command, Text
-from ringwise.client.errors import ContextOvertaken, RingwiseError, StillConflicting, after_write
+from ringwise.client.blocking.writing import Writing
+from ringwise.client.commands import Command, Text, Value
+from ringwise.client.errors import RingwiseError, StillConflicting, after_write
 from ringwise.client.exchange import Exchange
 from ringwise.client.key_hashing import StoredKey, stored_key
 from ringwise.client.pipeline import MERGES_MAX, batches, merged_reply, results_by_key, single_result
 from ringwise.client.redis_commands import Word
-from ringwise.client.results import Reply, Sibling, Written
+from ringwise.client.results import UNREAD, Reply, Sibling, Unread, Written
 from ringwise.client.routing import Address, Routing
 
 type Replies = list[Any]  # in the class, `list` is a method
@@ -91,7 +92,9 @@ class Client:
         key: Text,
         value: Text,
         *,
+        seen: Reply | Unread | None = UNREAD,
         ttl: float | None = None,
+        keep_ttl: bool = False,
         context: bytes | None = None,
         if_current: bool = False,
         content_type: str = "",
@@ -99,32 +102,39 @@ class Client:
         level: str | None = None,
         timeout: float | None = None,
     ) -> Written:
-        """Writes a value. With the `context` of a read, the value replaces exactly the siblings that the read showed. `ttl`
-        is in seconds.
+        """Writes a value. `seen` is what `get` has returned, also None. The value then replaces only what that read showed,
+        and any other value stays as a sibling. `context` does the same with the token of a `Reply` or a `Written`. Without
+        either, the value replaces any other, as with SET.
+
+        The value expires after `ttl` seconds, or with `keep_ttl` when the key would have. Without either, it stays.
 
         With `if_current`, the call raises `ContextOvertaken` and writes nothing if the key was written or deleted after that
-        read, as far as the owners that are read first can tell. Of two such puts only one succeeds, except in a partition.
+        read, as far as the owners that are read first can tell. Of two such puts only one succeeds, except in a partition. A
+        linearizable key keeps no siblings, so there a put with `seen` or `context` always has this condition.
         """
-        options: dict[str, Any] = {"ttl": ttl, "context": context, "content_type": content_type, "flags": flags}
-        command = commands.put(self._stored(key), value, level or self._level, if_current=if_current, **options)
-        return self._one(command, timeout)
+        writing = Writing(self._one, self._stored(key), level or self._level, self._deadline(timeout))
+        new = Value.checked(value, content_type, flags, ttl, keep_ttl)
+        return writing.put(new, seen, context, if_current)
 
     def compare_and_set(
-        self, key: Text, value: Text, seen: Reply | None, *, ttl: float | None = None, timeout: float | None = None
+        self,
+        key: Text,
+        value: Text,
+        seen: Reply | None,
+        *,
+        ttl: float | None = None,
+        keep_ttl: bool = False,
+        content_type: str = "",
+        flags: int = 0,
+        timeout: float | None = None,
     ) -> bool:
         """Writes a value if nobody has changed the key since it was read, and returns whether the value was written.
 
-        `seen` is the reply of `get`, which is None if the key did not exist. The key is linearizable from then on
-        (docs/use/locks.md).
+        `seen` is the reply of `get`, which is None if the key did not exist. The other options are those of `put`. The key is
+        linearizable from then on (docs/use/locks.md).
         """
-        if seen is None:
-            return self._one(commands.create(self._stored(key), value, ttl), timeout)
-        command = commands.put(self._stored(key), value, "linearizable", ttl=ttl, context=seen.context, if_current=True)
-        try:
-            self._one(command, timeout)
-        except ContextOvertaken:
-            return False
-        return True
+        writing = Writing(self._one, self._stored(key), "linearizable", self._deadline(timeout))
+        return writing.compare_and_set(Value.checked(value, content_type, flags, ttl, keep_ttl), seen)
 
     def get(
         self,
@@ -134,7 +144,7 @@ class Client:
         level: str | None = None,
         timeout: float | None = None,
     ) -> Reply | None:
-        """Returns the key with all its siblings, newest first, or None if the key does not exist.
+        """Returns the key with all its siblings, or None if the key does not exist.
 
         If there are several siblings, `resolve` is called with them, and the value that it returns is written in their place.
         Raises `StillConflicting` if other clients keep adding siblings meanwhile.
@@ -159,18 +169,26 @@ class Client:
         raise StillConflicting(f"merged {MERGES_MAX} times, and each time somebody else had written meanwhile")
 
     def delete(
-        self, key: Text, *, context: bytes | None = None, level: str | None = None, timeout: float | None = None
+        self,
+        key: Text,
+        *,
+        seen: Reply | Unread | None = UNREAD,
+        context: bytes | None = None,
+        level: str | None = None,
+        timeout: float | None = None,
     ) -> Written:
-        """Deletes the versions that the read of `context` showed, or without a context those that a read shows now. A missing
-        key is no error.
+        """Deletes a key. With `seen` or `context`, as in `put`, it deletes only what that read showed. A missing key is no
+        error.
         """
-        return self._one(commands.delete(self._stored(key), level or self._level, context), timeout)
+        writing = Writing(self._one, self._stored(key), level or self._level, self._deadline(timeout))
+        return writing.delete(seen, context)
 
     def exists(self, key: Text, *, level: str | None = None, timeout: float | None = None) -> bool:
+        """Returns whether a key of any type exists."""
         return self._one(commands.exists(self._stored(key), level or self._level), timeout)
 
     def ttl(self, key: Text, *, level: str | None = None, timeout: float | None = None) -> float | None:
-        """Returns the seconds until a key of any type expires, or None if it never does. If the key has siblings, the newest
+        """Returns the seconds until a key of any type expires, or None if it never does. If the key has siblings, the first
         counts. Raises `KeyError` if the key does not exist.
         """
         ttl_ms = self._one(commands.ttl_ms(self._stored(key), level or self._level), timeout)
@@ -264,7 +282,8 @@ class Client:
         by itself. Raises `PartialFailure` if some fail.
         """
         requests = {
-            key: commands.put(self._stored(key), value, level or self._level, ttl=ttl) for key, value in items.items()
+            key: commands.put(self._stored(key), Value.checked(value, ttl=ttl), level or self._level)
+            for key, value in items.items()
         }
         return self._many(requests, timeout)
 

@@ -95,12 +95,15 @@ class Set(Handle):
         return self._run(types.remove(self._key, members, level or self._level), timeout)
 
     def contains(self, member: Text, *, level: str | None = None, timeout: float | None = None) -> bool:
+        """Returns whether the set has the member."""
         return self._run(types.contains(self._key, member, level or self._level), timeout)
 
     def members(self, *, level: str | None = None, timeout: float | None = None) -> set[bytes]:
+        """Returns all members."""
         return self._run(types.members(self._key, level or self._level), timeout)
 
     def size(self, *, level: str | None = None, timeout: float | None = None) -> int:
+        """Returns the number of members."""
         return self._run(types.size(self._key, level or self._level), timeout)
 
     def pop(self, count: int = 1, *, level: str | None = None, timeout: float | None = None) -> set[bytes]:
@@ -135,6 +138,7 @@ class Map(Handle):
         return self._run(types.get_field(self._key, field, level or self._level), timeout)
 
     def contains(self, field: Text, *, level: str | None = None, timeout: float | None = None) -> bool:
+        """Returns whether the hash has the field."""
         return self._run(types.has_field(self._key, field, level or self._level), timeout)
 
     def items(self, *, level: str | None = None, timeout: float | None = None) -> dict[bytes, bytes]:
@@ -152,6 +156,7 @@ class Map(Handle):
         return self._run(types.increment_field(self._key, field, amount, level or self._level), timeout)
 
     def size(self, *, level: str | None = None, timeout: float | None = None) -> int:
+        """Returns the number of fields."""
         return self._run(types.count_fields(self._key, level or self._level), timeout)
 
     def __getitem__(self, field: Text) -> bytes:
@@ -210,6 +215,7 @@ class List(Handle):
         return self._run(types.remove_element(self._key, element, level or self._level), timeout)
 
     def size(self, *, level: str | None = None, timeout: float | None = None) -> int:
+        """Returns the number of elements."""
         return self._run(types.count_elements(self._key, level or self._level), timeout)
 
     def __len__(self) -> int:
@@ -265,6 +271,7 @@ class Leaderboard(Handle):
         return self._run(types.remove_scores(self._key, members, level or self._level), timeout)
 
     def size(self, *, level: str | None = None, timeout: float | None = None) -> int:
+        """Returns the number of members."""
         return self._run(types.count_scores(self._key, level or self._level), timeout)
 
     def __len__(self) -> int:
@@ -359,6 +366,7 @@ class Stream(Handle):
                 return entries
 
     def size(self, *, level: str | None = None, timeout: float | None = None) -> int:
+        """Returns the number of entries."""
         return self._run(streams.size(self._key, level or self._level), timeout)
 
     def __len__(self) -> int:

@@ -15,17 +15,16 @@ from ringwise.client.backends.blocking import sleep
 from ringwise.client.blocking.handles import Run
 from ringwise.client.commands import Command, Text
 from ringwise.client.errors import RingwiseError, waiting_may_help
-from ringwise.client.results import Reply
+from ringwise.client.results import UNREAD, Reply
 
 _logger = logging.getLogger("ringwise.client")
-_UNREAD = object()
 
 
 def states(
     run: Run, key: Text, read: Command[Reply | None], interval: float, timeout: float | None
 ) -> Generator[Reply | None]:
     """Yields the first result of `read`, and each later one that differs. It pauses for `interval` seconds between reads."""
-    last = _UNREAD
+    last: object = UNREAD
     is_failing = False
     while True:
         try:

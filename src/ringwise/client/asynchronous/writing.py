@@ -1,0 +1,78 @@
+"""`put`, `delete` and `compare_and_set`, which first read what their arguments do not tell."""
+
+from __future__ import annotations
+
+import time
+
+from ringwise.client import commands
+from ringwise.client.asynchronous.handles import AsyncRun
+from ringwise.client.commands import Command, Text, Value
+from ringwise.client.errors import ContextOvertaken
+from ringwise.client.results import UNREAD, Reply, Unread, Written
+
+NO_CONTEXT = b"none"  # It replaces nothing.
+
+
+class AsyncWriting:
+    """One call that writes a key. The deadline is in monotonic seconds."""
+
+    def __init__(self, run: AsyncRun, key: Text, level: str | None, deadline: float) -> None:
+        self._run = run
+        self._key = key
+        self._level = level
+        self._deadline = deadline
+
+    async def put(self, value: Value, seen: Reply | Unread | None, context: bytes | None, if_current: bool) -> Written:
+        context = await self._context(seen, context)
+        value = await self._with_ttl(value, seen)
+        return await self._send(commands.put(self._key, value, self._level, context, if_current))
+
+    async def delete(self, seen: Reply | Unread | None, context: bytes | None) -> Written:
+        return await self._send(commands.delete(self._key, self._level, await self._context(seen, context)))
+
+    async def compare_and_set(self, value: Value, seen: Reply | None) -> bool:
+        if seen is not None:
+            return await self._put_if_current(value, seen, seen.context)
+        # The key may have come and gone between a read and its write.
+        while (context := await self._send(commands.context_if_missing(self._key, self._level))) is not None:
+            if await self._put_if_current(value, UNREAD, context):
+                return True
+        return False
+
+    async def _put_if_current(self, value: Value, seen: Reply | Unread, context: bytes) -> bool:
+        value = await self._with_ttl(value, seen)
+        try:
+            await self._send(commands.put(self._key, value, self._level, context, if_current=True))
+        except ContextOvertaken:
+            return False
+        return True
+
+    async def _context(self, seen: Reply | Unread | None, context: bytes | None) -> bytes | None:
+        """Returns the context of a write.
+
+        The None of a missing key has no context, so the key is read again. If it is still missing, the write replaces its
+        tombstones and expired values, which would otherwise pile up, and could hide the write if clocks differ.
+        """
+        if seen is UNREAD:
+            return context
+        if context is not None:
+            raise ValueError("pass seen or context, but not both")
+        if seen is None:
+            return await self._send(commands.context_if_missing(self._key, self._level)) or NO_CONTEXT
+        if not isinstance(seen, Reply):
+            raise TypeError(f"seen is what get has returned, a Reply or None, not {type(seen).__name__}")
+        return seen.context
+
+    async def _with_ttl(self, value: Value, seen: Reply | Unread | None) -> Value:
+        """Returns the value with the key's present time to live, if it keeps that. If the key has gone since it was `seen`,
+        the value gets the time that the key had then.
+        """
+        if not value.keeps_ttl:
+            return value
+        left_ms = await self._send(commands.ttl_ms(self._key, self._level))
+        if left_ms == commands.NO_KEY:
+            return value.living(seen.ttl if isinstance(seen, Reply) else None)
+        return value.living(None if left_ms == commands.NO_EXPIRY else left_ms / 1000)
+
+    async def _send[T](self, command: Command[T]) -> T:
+        return await self._run(command, self._deadline - time.monotonic())
