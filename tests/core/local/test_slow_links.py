@@ -99,6 +99,48 @@ def test_a_member_whose_own_link_is_bad_names_nobody_although_one_connection_is_
         assert "a" not in notes(scene)
 
 
+def busy_steps(scene, ms, stall_steps):
+    """Yields whom the nodes name, while each answer takes 50 ms, and the link of a carries frames only at every so many."""
+    for step in range(1, ms // 50):
+        scene.command("hold", "*>*")
+        if step % 10 == 1:
+            scene.command("b>", "SET k v")
+        scene.command("tick", 50)
+        scene.command("deliver", "bcde>bcde" if step % stall_steps else "*>*")
+        yield notes(scene)
+
+
+def test_a_busy_node_names_the_member_whose_link_stalls(scene):
+    assert next(filter(None, busy_steps(scene, 30_000, stall_steps=9)), None) == {"b": "a"}
+
+
+def test_a_busy_node_names_no_member_that_is_only_somewhat_slower(scene):
+    assert not any(busy_steps(scene, 30_000, stall_steps=3))
+
+
+def test_a_member_is_soon_named_again_after_tcp_has_given_up_its_link(scene):
+    assert any(busy_steps(scene, 30_000, stall_steps=9))
+    scene.command("cut", "a>b")
+    assert not list(busy_steps(scene, 1_500, stall_steps=9))[-1]
+    scene.command("heal")
+    assert any(busy_steps(scene, 12_000, stall_steps=9))
+
+
+def test_a_member_whose_own_link_stalls_now_and_then_names_nobody(scene):
+    """Its witnesses are as quick on average as those of a busy node."""
+    for step in range(1, 700):
+        if step % 23 == 0:
+            scene.command("deliver")
+            scene.command("hold", "a")
+        elif step % 23 == 7:
+            scene.command("deliver", "a>cde")
+            scene.command("deliver", "cde>a")
+        if step % 10 == 1:
+            scene.command("a>", "SET k v")
+        scene.command("tick", 50)
+        assert "a" not in notes(scene)
+
+
 def test_a_member_of_another_data_centre_is_not_slow():
     scene = Scene(6, FAST, ("east", "east", "west"))
     west = "".join(name for name in scene.ids if scene.node(name).member.dc == "west")

@@ -8,7 +8,7 @@ repeated for as long as it is true. So a lost message, a restart or a recovery n
 
 To choose a member last costs little, so that begins after half a second. The note in `status` waits until the delay has lasted.
 
-`status` names a peer after fifty rounds of probes have found a delay of 100 ms while the witnesses were quick.
+`status` names a peer after probes have found a delay of 100 ms for five seconds, or for twenty rounds on a busy node.
 """
 
 from __future__ import annotations
@@ -25,11 +25,12 @@ from ringwise.core.peers.messages import NodeId, SlowDisk
 TELL_EVERY_MS = 500  # A node with a slow disk says so at this interval.
 KNOWN_FOR_MS = 2_000  # A finding counts for so long, unless it is repeated.
 GRADES_MS = 0, 250, 1_000  # These tell a busy member from one that hardly works, if several are slow.
-# A member gets a note when so many rounds of probes have found such a delay. That takes five seconds, or more on busy nodes.
-NOTED_ROUNDS = 50
-NOTED_DELAY_MS = 100
-# A node whose witnesses take longer names nobody. Its own link may lose packets, which stalls some connections for long.
-NOTING_USUAL_MS_MAX = 20
+NOTED_DELAY_MS = 100  # A member gets a note when probes have found such a delay
+NOTED_AFTER_MS = 5_000.0  # for so long.
+NOTED_ROUND_MS_MAX = 250.0  # A longer round counts as this, so that a few samples of a busy node name nobody.
+NOTING_USUAL_MS_MAX = 75  # A node whose witnesses take longer names nobody. Its own link may be narrow.
+FURTHER_ROUNDS_MAX = 50
+PROLONGING_USUAL_MS_MAX = 20  # A node whose witnesses take longer is busy, and probes nobody for further rounds.
 DISK, PROBES = "disk", "probes"
 
 
@@ -47,7 +48,9 @@ class SlowMembers(NodeProtocol):
         # By member and source: a delay, and the time until which it counts.
         self._findings: dict[tuple[NodeId, str], tuple[float, float]] = {}
         self._suspects: dict[NodeId, float] = {}  # Each is probed until this time.
-        self._delayed_rounds: dict[NodeId, int] = {}  # A count grows while a member is delayed, and shrinks afterwards.
+        # These two grow while a member is delayed, and shrink afterwards.
+        self._further_rounds: dict[NodeId, int] = {}
+        self._delayed_for_ms: dict[NodeId, float] = {}
         self._next_word_ms = self._next_round_ms = -inf
         self.timer = self._timers.add(self._look, self._peers.new_suspect)
 
@@ -79,7 +82,7 @@ class SlowMembers(NodeProtocol):
         """Runs a round of probes if any member has lately been slow to answer."""
         now_ms = self._now.now_ms
         peers = self._peers
-        for peer in (*peers.suspects, *peers.quiet, *self._topology.slow, *self._delayed_rounds):
+        for peer in (*peers.suspects, *peers.quiet, *self._topology.slow, *self._further_rounds):
             self._suspects[peer] = now_ms + KNOWN_FOR_MS
         peers.suspects.clear()
         self._suspects = {
@@ -95,6 +98,7 @@ class SlowMembers(NodeProtocol):
             self._delays.stop()
         for peer, delay_ms in delays_ms.items():
             self._find(peer, PROBES, delay_ms)
+        self._prolong_probing(delays_ms)
         self._note_lasting_delays(delays_ms)
 
     def _grade_members(self) -> None:
@@ -105,28 +109,44 @@ class SlowMembers(NodeProtocol):
             self._topology.set_slow(slow)
             self._keep_order()
 
-    def _note_lasting_delays(self, delays_ms: dict[NodeId, float]) -> None:
-        """Updates each suspect's count of slow rounds with `delays_ms`, the result of one round of probes. The node's status
-        names the suspects whose count has reached NOTED_ROUNDS.
+    def _prolong_probing(self, delays_ms: dict[NodeId, float]) -> None:
+        """Gives each suspect that is much delayed one more round of probes after it has become quick again.
 
-        A quick round does not reset a count, but lowers it by at most one. The reason is that a member with a narrow link
-        gets little traffic once it is asked last, and then may look quick.
+        A member with a narrow link gets little traffic once it is asked last, and then may look quick.
         """
-        names = []
-        can_judge = self._delays.usual_ms <= NOTING_USUAL_MS_MAX
-        before = self._delayed_rounds
-        self._delayed_rounds = {}
+        is_idle = self._delays.usual_ms <= PROLONGING_USUAL_MS_MAX
+        before = self._further_rounds
+        self._further_rounds = {}
         for peer in self._suspects:
             rounds = before.get(peer, 0)
-            is_slow = (peer, PROBES) in self._findings
-            if can_judge and delays_ms.get(peer, 0.0) >= NOTED_DELAY_MS:
-                rounds = min(rounds + 1, NOTED_ROUNDS)
-            elif not is_slow:
+            if is_idle and delays_ms.get(peer, 0.0) >= NOTED_DELAY_MS:
+                rounds = min(rounds + 1, FURTHER_ROUNDS_MAX)
+            elif (peer, PROBES) not in self._findings:
                 rounds -= 1
             if rounds > 0:
-                self._delayed_rounds[peer] = rounds
-            if rounds == NOTED_ROUNDS:
-                names.append(self._topology.name_of(peer))
+                self._further_rounds[peer] = rounds
+
+    def _note_lasting_delays(self, delays_ms: dict[NodeId, float]) -> None:
+        """Updates for how long each member has been delayed with `delays_ms`, the result of one round of probes. The node's
+        status names the suspects that have reached NOTED_AFTER_MS.
+
+        Other rounds do not reset that time, but lower it: a link that loses packets is quick between its stalls, and now and
+        then TCP gives it up. A node whose witnesses stall adds no time, because the bad link may be its own.
+        """
+        can_judge = self._delays.usual_ms <= NOTING_USUAL_MS_MAX and not self._delays.is_stalling
+        step_ms = min(self._delays.round_ms, NOTED_ROUND_MS_MAX)
+        before = self._delayed_for_ms if self._suspects else {}
+        self._delayed_for_ms = {}
+        for peer in before | delays_ms:
+            for_ms = before.get(peer, 0.0)
+            if can_judge and delays_ms.get(peer, 0.0) >= NOTED_DELAY_MS:
+                for_ms = min(for_ms + step_ms, NOTED_AFTER_MS)
+            elif (peer, PROBES) not in self._findings:
+                for_ms -= step_ms
+            if for_ms > 0:
+                self._delayed_for_ms[peer] = for_ms
+        noted = [peer for peer in self._suspects if self._delayed_for_ms.get(peer) == NOTED_AFTER_MS]
+        names = [self._topology.name_of(peer) for peer in noted]
         if names:
             text = f"the answers of {', '.join(sorted(names))} are slow, so other owners are asked first"
             self._conditions.set_note("slow_members", f"{text}; check the network link and the load there")

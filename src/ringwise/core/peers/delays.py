@@ -37,6 +37,7 @@ SLOW_SAMPLES = 5  # So many of them have to be slow. A link that loses packets i
 RECENT_SAMPLES = 8  # After so many quick ones in a row, the peer has recovered.
 WITNESSES_MAX = 5
 FACTOR = 4  # A delayed peer takes so many times as long as the witnesses.
+STALL_MS = 200  # TCP waits at least so long before it sends a lost packet again.
 
 
 class _Samples(Receiver):
@@ -80,6 +81,11 @@ class _Samples(Receiver):
             send_probe(self._peers, self.link, self._id, self, epoch)
 
     @property
+    def stalls(self) -> int:
+        """Returns how many samples are as slow as a probe that has lost a packet."""
+        return sum(each >= STALL_MS for each in self.delays_ms)
+
+    @property
     def frequent_ms(self) -> float:
         """Returns a round-trip time that the link reaches both often and lately. That is the greatest time that at least
         SLOW_SAMPLES samples reach, and that one of the last RECENT_SAMPLES samples reaches too. Returns 0 while there are
@@ -103,6 +109,8 @@ class PeerDelays:
         self._topology = topology
         self._samples: dict[NodeId, _Samples] = {}
         self.usual_ms = 0.0  # the median of the witnesses' mean delays
+        # Most witnesses stall repeatedly, as when the link of this node loses packets. Those of a busy cluster do not.
+        self.is_stalling = False
 
     @property
     def round_ms(self) -> float:
@@ -132,6 +140,7 @@ class PeerDelays:
         if not means_ms:
             return {}
         self.usual_ms = median_low(means_ms)
+        self.is_stalling = median_low(self._samples[peer].stalls for peer in witnesses) > 1
         limit_ms = max(FACTOR * self.usual_ms, DELAY_MS_MIN * self._peers.now.slowness)
         delays_ms = {peer: samples.frequent_ms for peer, samples in self._samples.items()}
         return {peer: delay_ms for peer, delay_ms in delays_ms.items() if delay_ms >= limit_ms}
@@ -140,6 +149,7 @@ class PeerDelays:
         """Stops probing, and forgets all measured round-trip times."""
         self._keep_samples_of(set())
         self.usual_ms = 0.0
+        self.is_stalling = False
 
     def _keep_samples_of(self, probed: set[NodeId]) -> None:
         links = self._peers.links
