@@ -24,7 +24,7 @@ def hot(count: int, node: NodeClient, as_json: bool) -> None:
     if as_json:
         print_json(hottest)
     elif not hottest:
-        click.echo("no key was used in the last seconds")
+        click.echo("no key was used often in the last seconds")
     else:
         cells = [(hot["bucket"], _name(hot["key"]), hot["kind"], f"{hot['per_second']:,.0f}") for hot in hottest]
         print_table(("bucket", "key", "kind", "a second"), cells)

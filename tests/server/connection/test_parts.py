@@ -198,9 +198,9 @@ def test_changes_between_two_levels_take_no_memory():
     assert wire.session.client.written.levels == levels
 
 
-@pytest.mark.parametrize(("line", "argument"), [("", b""), ("INCR a", b"a"), ("MULTI; INCR a", b"a")])
-def test_a_connection_remembers_the_first_argument_of_its_last_command(line, argument):
-    assert Site().open(line).session.client.activity.last_argument == argument
+@pytest.mark.parametrize(("line", "command"), [("", b""), ("INCR a", b"INCR"), ("MULTI; INCR a", b"INCR")])
+def test_a_connection_remembers_its_last_command(line, command):
+    assert Site().open(line).session.client.activity.last_command == command
 
 
 def test_client_info_in_a_transaction_names_exec():

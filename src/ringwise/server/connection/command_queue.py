@@ -26,7 +26,7 @@ class CommandQueue:
     __slots__ = ("_bytes", "commands", "failed", "node")
 
     def __init__(self, node: Node) -> None:
-        self.node = node  # If rights are checked, this follows each queued SELECT to its bucket.
+        self.node = node  # It follows each queued SELECT to its bucket.
         self.commands: list[Request] = []
         self.failed = False
         self._bytes = 0

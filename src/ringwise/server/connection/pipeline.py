@@ -24,7 +24,6 @@ from ringwise.server.connection.clients import Client
 from ringwise.server.connection.command_queue import CommandQueue
 from ringwise.server.connection.key_queues import KeyQueues, QueuedWrite, keys_to_queue
 from ringwise.server.connection.order import ALL_KEYS
-from ringwise.server.connection.profile import ARGUMENT_SHOWN
 from ringwise.server.connection.reply_batch import ReplyBatch, lone_slot
 from ringwise.server.connection.reply_queue import Muted
 from ringwise.server.connection.waves import HANDS_OVER, Waves
@@ -33,6 +32,8 @@ from ringwise.server.execute.call import Command, CommandTable
 from ringwise.server.execute.function import follows_set
 from ringwise.server.execute.group_read import read_as_step, reads_here
 from ringwise.server.execute.shared_step import SharedStep, shared_step
+from ringwise.server.monitoring.hot_keys import Use
+from ringwise.server.node_interface import Node
 from ringwise.server.transactions.multi import queue_up
 from ringwise.wire.replies import error
 from ringwise.wire.resp import Request
@@ -164,8 +165,12 @@ class Pipeline:
             return
         paths = client.paths
         reading = self._reading
+        clients = client.clients
+        sampled = clients.hot_keys.next_sampled - clients.commands_total
         index = 0
         for arguments in requests:
+            if index > sampled:  # before this command can select another bucket
+                sampled = self._sample(requests, index, client.node)
             count = len(arguments)
             if count == 2:
                 name, key = arguments
@@ -200,13 +205,12 @@ class Pipeline:
                 ):
                     self._written.append(key)
                     self._setting[key] = batch, index
-                    client.clients.plain_sets += 1
+                    clients.plain_sets += 1
                     put = client.node.put
                     put(key, value, client.level, batch, index, expiry_ms)
                     index += 1
                     continue
             name = arguments[0]
-            key = arguments[1][:ARGUMENT_SHOWN] if count > 1 else b""
             if not self._run_by_table(requests, batch, index):
                 index = len(batch.replies)
                 break
@@ -214,9 +218,25 @@ class Pipeline:
             if client.multi.queue is not None:
                 self._run_queued(client.multi.queue, requests, batch, index)
                 return
-        client.clients.commands_total += index
+        if index > sampled:
+            self._sample(requests, index, client.node)
+        clients.commands_total += index
         client.node.bucket.requests += index
-        client.activity.note(name, key)
+        client.activity.note(name)
+
+    def _sample(self, requests: list[Request], count: int, node: Node) -> int:
+        """Takes the samples for the hot keys that fall on the first `count` requests, and returns the index of the next one.
+
+        These requests use the bucket of `node`, and are not in `commands_total` yet. A sample that falls before them has no key.
+        """
+        clients = self._client.clients
+        while (index := clients.hot_keys.next_sampled - clients.commands_total) < count:
+            command, line = self._table.innermost(requests[index]) if index >= 0 else (None, [])
+            use = None
+            if command is not None and command.keys[0] == 1 and len(line) > 1:
+                use = Use(node.bucket.rules.label, line[1][: node.config.key_bytes_max], "write" in command.flags)
+            clients.hot_keys.sample(use, node.now.wall_ms)
+        return index
 
     def _run_by_table(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
         """Starts `requests[index]` through the command table, and returns whether the next request may run in the same batch.
@@ -331,6 +351,7 @@ class Pipeline:
                 self._put_back(requests, batch, index)
                 break
             client.clients.commands_total += 1
+            self._sample([], 0, client.node)
             client.activity.note_command(arguments[0])
             if command is None or command.name in _WHILE_LISTENING or not command.accepts(len(arguments)):
                 self._table.run(client, arguments, client.level, batch, index, client.order)
@@ -339,7 +360,7 @@ class Pipeline:
             if client.transport.closing or not client.subscriber.is_listening:
                 self._put_back(requests, batch, index + 1)
                 break
-        client.activity.note(client.activity.last_command, b"")
+        client.activity.note(client.activity.last_command)
 
     def _run_queued(self, queue: CommandQueue, requests: list[Request], batch: ReplyBatch, start: int = 0) -> None:
         """Adds the requests from `start` on to the queue of the open MULTI, and runs those that are not queued, such as EXEC.
@@ -352,7 +373,10 @@ class Pipeline:
         activity = self._client.activity
         follows_others = None in batch.replies[:start]
         follows_others |= len(self._replies.batches) > 1 and not self._replies.is_answered_besides(batch)
+        sampled = client.clients.hot_keys.next_sampled - client.clients.commands_total
         for index, arguments in enumerate(requests[start:], start):
+            if index > sampled:
+                sampled = self._sample(requests, index, queue.node)
             if follows_others and arguments[0].lower() == b"exec":
                 self._put_back(requests, batch, index)
                 break
@@ -363,12 +387,12 @@ class Pipeline:
                     self._put_back(requests, batch, index + 1)
                     break
         if count := len(batch.replies):
-            last = requests[count - 1]
+            self._sample(requests, count, queue.node)
             client.clients.commands_total += count
             client.node.bucket.requests += count
-            activity.note(last[0], last[1][:ARGUMENT_SHOWN] if len(last) > 1 else b"")
+            activity.note(requests[count - 1][0])
         else:
-            activity.note(activity.last_command, activity.last_argument)
+            activity.note(activity.last_command)
 
     def run_unauthenticated(self, arguments: Request) -> None:
         """Runs a command that needs no login, and refuses any other."""
@@ -376,6 +400,7 @@ class Pipeline:
         command = self._table.find(arguments[0])
         batch = self.new_batch()
         client.clients.commands_total += 1
+        self._sample([], 0, client.node)
         client.activity.note_command(arguments[0])
         if command is not None and "no_auth" in command.flags:
             self._table.run(client, arguments, client.level, batch, 0, client.order)
@@ -510,7 +535,9 @@ class Pipeline:
     def _take_batch(self, count: int, began_ms: float) -> ReplyBatch:
         """Takes `count` commands from the backlog, queues a batch with their reply slots, and returns the batch."""
         client = self._client
-        batch = ReplyBatch(client, self._backlog.take(count), began_ms, [None] * count)
+        requests = self._backlog.take(count)
+        self._sample(requests, count, client.node)
+        batch = ReplyBatch(client, requests, began_ms, [None] * count)
         self._replies.add(batch, count)
         self._window.count(count)
         client.clients.commands_total += count

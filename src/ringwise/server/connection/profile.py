@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from ringwise.core.turn_clock import TurnClock
 
-ARGUMENT_SHOWN = 256  # So many bytes of the last argument are kept. Longer ones would fill the memory.
-
 
 class Profile:
     """Has the names of a client, and the part that it plays in cluster mode."""
@@ -52,20 +50,18 @@ class Profile:
 class Activity:
     """Remembers the last command of a connection. Its times are those of the wall clock."""
 
-    __slots__ = ("_now", "active_ms", "connected_ms", "last_argument", "last_command")
+    __slots__ = ("_now", "active_ms", "connected_ms", "last_command")
 
     def __init__(self, now: TurnClock) -> None:
         self._now = now
         self.connected_ms = self.active_ms = now.wall_ms
         self.last_command = b""
-        self.last_argument = b""  # This is the first argument of that command, which is mostly its key.
 
-    def note(self, command: bytes, argument: bytes) -> None:
-        """Records the last command of a batch and its first argument, and marks the connection as active now."""
+    def note(self, command: bytes) -> None:
+        """Records the last command of a batch, and marks the connection as active now."""
         # hot path
         self.active_ms = self._now.wall_ms
         self.last_command = command
-        self.last_argument = argument
 
     def note_command(self, command: bytes) -> None:
         """Records the name of a command before it runs, so that the command sees itself in what it shows or logs, as CLIENT

@@ -1,17 +1,19 @@
 """Finds the keys that this node's clients use most: `RW.HOT` and `ringwise hot`.
 
-One command in sixteen is counted, for itself and those before it, so this costs the others nothing. The counts are those of
-Space-Saving (Metwally, Agrawal, El Abbadi 2005): only so many keys are kept, and a new one takes over the count that the last
-dropped key had. So a key that is used much is never missed, and its count is too high by that much at most.
+One command in 64 is sampled at random (connection/pipeline.py), and counts 64 times. The counts are those of Misra and
+Gries (1982): when there are too many keys, all counts fall by the same amount, and the keys that reach zero are dropped. So no
+key is counted more often than it was sampled, and a count is too low by 1/KEYS_MAX of all commands at most.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Container
+from random import Random
 from typing import NamedTuple
 from urllib.parse import quote
 
+SAMPLED_EVERY = 64  # A sample costs a third of a GET.
 WINDOW_MS = 10_000  # the counts cover the current window and the one before it
 KEYS_MAX = 512
 # INFO and the metrics name only keys that are really hot, because each name is a time series.
@@ -58,16 +60,14 @@ class _Window:
     def __init__(self, began_ms: int) -> None:
         self.began_ms = began_ms
         self.counts: Counter[Use] = Counter()
-        self.dropped = 0  # the greatest count of a dropped key
         self.total = 0
 
     def add(self, use: Use, count: int) -> None:
         self.total += count
-        self.counts[use] += count if use in self.counts else count + self.dropped
+        self.counts[use] = self.counts.get(use, 0) + count
         if len(self.counts) > 2 * KEYS_MAX:
-            left = self.counts.most_common(KEYS_MAX + 1)
-            self.dropped = left.pop()[1]
-            self.counts = Counter(dict(left))
+            least = sorted(self.counts.values())[-KEYS_MAX - 1]
+            self.counts = Counter({kept: used - least for kept, used in self.counts.items() if used > least})
 
 
 class HotKeys:
@@ -75,11 +75,16 @@ class HotKeys:
 
     def __init__(self) -> None:
         self._window = self._before = _Window(0)
+        self._random = Random(0).random
+        self.next_sampled = 0  # the number of a command, counted as `Clients.commands_total` is
+
+    def sample(self, use: Use | None, wall_ms: int) -> None:
+        """Counts a sampled command, and chooses the next one. The gaps vary, because clients repeat themselves."""
+        self.add(use, SAMPLED_EVERY, wall_ms)
+        self.next_sampled += 1 + int(self._random() * (2 * SAMPLED_EVERY - 1))
 
     def add(self, use: Use | None, count: int, wall_ms: int) -> None:
-        """Counts a sampled command `count` times, for itself and for the commands that were not sampled. `use` is None if the
-        command has no key.
-        """
+        """Counts a command `count` times. `use` is None if the command has no key."""
         if not 0 <= wall_ms - self._window.began_ms < WINDOW_MS:
             self._before = self._window
             self._window = _Window(wall_ms)
@@ -90,7 +95,8 @@ class HotKeys:
 
     def most_used(self, count: int, wall_ms: int, buckets: Container[str] | None = None) -> list[HotKey]:
         """Returns the `count` keys that were used most in the last 10 to 20 seconds, the hottest first. If `buckets` is
-        given, only keys of these buckets are returned.
+        given, only keys of these buckets are returned. A key with a single sample is left out, since it may have been used
+        only once.
         """
         windows = [each for each in {self._before, self._window} if 0 <= wall_ms - each.began_ms < 2 * WINDOW_MS]
         if not windows:
@@ -100,4 +106,6 @@ class HotKeys:
         counts = sum((each.counts for each in windows), Counter[Use]())
         if buckets is not None:
             counts = Counter({use: used for use, used in counts.items() if use.bucket in buckets})
-        return [HotKey(use, used / seconds, min(1.0, used / total)) for use, used in counts.most_common(count)]
+        return [
+            HotKey(use, used / seconds, used / total) for use, used in counts.most_common(count) if used > SAMPLED_EVERY
+        ]

@@ -35,6 +35,7 @@ def queue_up(
             _check(client, table, arguments)
         if client.paths.is_screened:
             check(client, table, arguments, queue.node, IN_MULTI)
+        if command is not None and command.name == "select":
             queue.select(selected_after(queue.node, arguments))
         queue.add(arguments)
     except Failure as failure:
