@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
+from urllib.parse import unquote
 
 from ringwise.admin.node_client import CallError, NodeClient, NodeError, UnreachableError
 from ringwise.admin.sizes import size_text
@@ -149,6 +150,7 @@ class ClusterStatus:
     has_only_copy: bool = False
     slots_without_copy: int | None = None  # Both are None if the node has not told them.
     slots_without_majority: int | None = None
+    dev_directory: str = ""  # the --data-dir of `ringwise dev`, if that runs the cluster
 
 
 def cluster_status(node: NodeClient) -> ClusterStatus:
@@ -183,6 +185,7 @@ def survey(node: NodeClient) -> tuple[ClusterStatus, dict[str, dict[str, str]]]:
         under_replicated_slots=int(info.get("under_replicated_slots", "0")),
         members=sorted(members, key=lambda member: member.name or member.id),
         attention=[],
+        dev_directory=unquote(info.get("dev_directory", "")),
     )
     refusals = [member.conditions.get("member_outdated", "") for member in members]
     for member in members:

@@ -319,14 +319,15 @@ class Process:
         self._reserve_watch = ReserveWatch(disk, store, engine, node.disks, flushed, one_thread(), settings)
         job_worker = ThreadWorker(loop, enter_turn, _fail, threads=1)
         self._jobs = NodeJobs(node, store, engine, settings.data_dir, job_worker, enter_turn, flushed)
+        is_dev = settings.stop_with_stdin and not settings.shares_ports  # `ringwise dev` has started it
         clients = Clients(
             settings.port,
             os.getpid(),
             started_ms,
             store.sync_mode,
             partial(self._usage, engine),
-            # Only for `ringwise dev`.
-            partition=peers.set_partition if settings.stop_with_stdin and not settings.shares_ports else None,
+            partition=peers.set_partition if is_dev else None,
+            dev_directory=os.path.relpath(settings.data_dir.parent) if is_dev else "",
             save=partial(store.checkpoint, lambda: None),
             report=lambda error, address: log.error("request_failed", error, client=address),
             warn_of_parts=log.LimitedWarning("transactions_in_parts").log,

@@ -10,6 +10,7 @@ from functools import cache, partial
 from itertools import islice
 from struct import calcsize
 from typing import Annotated
+from urllib.parse import quote
 
 from ringwise import __version__
 from ringwise.core.backup_age import is_in_future
@@ -601,6 +602,7 @@ def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
             "members_up": len(members_up(node)),
             "cut_off": int(bool(clients.cut_off)),  # by RW.DEV PARTITION
             "cut_off_direction": clients.cut_off,
+            "dev_directory": quote(clients.dev_directory, errors="surrogateescape"),
             "peer_messages_received": node.received_messages,
             "default_level": default_level(node).name,
             **_hot_keys(call),
