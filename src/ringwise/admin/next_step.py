@@ -5,6 +5,7 @@ condition can say it. The rules are tried in the order of `next_step`. After eac
 
 Invariants
 - A command is advised only if the cluster accepts it in this state.
+- In a cluster of `ringwise dev`, nodes are started, stopped and added by its commands.
 - Data are given up only after the advice to start their member, and the step says what is lost.
 """
 
@@ -15,6 +16,7 @@ from collections.abc import Sequence, Set
 from dataclasses import asdict, dataclass
 
 from ringwise.admin.cluster_status import EMPTY, FOREIGN, ClusterStatus, MemberStatus, shared_machines
+from ringwise.admin.supervision.dev_layout import DIRECTORY
 
 Members = Sequence[MemberStatus]
 
@@ -68,7 +70,7 @@ def _stop_copies(cluster: ClusterStatus) -> NextStep | None:
         return _step("choose", forked, text)
     if running := [each for each in cluster.members if each.outdated and each.answers]:
         text = (
-            f"stop {_names(running)}, because the others refuse an outdated directory; "
+            f"stop {_names(running)}{_by_dev(cluster, 'stop', running)}, because the others refuse an outdated directory; "
             "then run 'ringwise status' at another member"
         )
         return _step("stop", running, text)
@@ -81,11 +83,12 @@ def _restore_links(cluster: ClusterStatus) -> NextStep | None:
     This rule comes before any that gives data up, because a member that runs has its data, and `recover` refuses to give it
     up.
     """
+    heal = _dev_command(cluster, "heal")
     if cut_off := [each for each in cluster.members if each.cut_off]:
-        return _step("run", cut_off, "end the partition with 'ringwise dev heal'", "ringwise dev heal")
+        return _step("run", cut_off, f"end the partition with '{heal}'", heal)
     if unlinked := [each for each in cluster.members if (each.answers or each.refusal) and not each.linked]:
         text = f"if this lasts, open the peer port of {_names(unlinked)}, and give all members the same credentials"
-        return _step("connect", unlinked, text)
+        return _step("connect", unlinked, f"if this lasts, run '{heal}'" if cluster.dev_directory else text)
     return None
 
 
@@ -107,7 +110,7 @@ def _bring_back(cluster: ClusterStatus) -> NextStep | None:
             "keep the outdated directory, which may have the only copy of some slots: stop all members, run "
             "'ringwise recover --snapshot' on each, and start them. Later writes to those slots are lost"
         )
-        return _start_or(down, last_resort, "ringwise recover --snapshot")
+        return _start_or(cluster, down, last_resort, "ringwise recover --snapshot")
     if command := _removal_of_datacenter(cluster, down):
         return _give_up(cluster, down, command)
     if cluster.needs_recovery:
@@ -121,9 +124,13 @@ def _begin_again(cluster: ClusterStatus, down: Members) -> NextStep:
 
     Such a cluster has no data, so it needs no command that gives data up, and accepts none.
     """
+    if cluster.dev_directory:
+        return _start_or(
+            cluster, down, "start 'ringwise dev' on an empty directory, since the cluster holds no data yet"
+        )
     if cluster.lacks_voters:
-        return _start_or(down, "start all nodes on empty directories, since the cluster holds no data yet")
-    return _start_or(down, "use an empty directory and --join, since the cluster holds no data yet")
+        return _start_or(cluster, down, "start all nodes on empty directories, since the cluster holds no data yet")
+    return _start_or(cluster, down, "use an empty directory and --join, since the cluster holds no data yet")
 
 
 def _removal_of_datacenter(cluster: ClusterStatus, down: Members) -> str:
@@ -143,12 +150,13 @@ def _take_turns(cluster: ClusterStatus, down: Members) -> NextStep:
     It gives up only one member or machine in each step, because the owners of a slot are filled one at a time (T4).
     """
     if places := [each for each in down if each.lost and each.in_its_place != EMPTY]:
-        return _step("refill", places, f"start {_names(places)} on an empty directory, with --join")
+        how = _by_dev(cluster, "start", places) or ", with --join"
+        return _step("refill", places, f"start {_names(places)} on an empty directory{how}")
     undecided = [each for each in down if not each.lost]
     if not undecided:
         return _await_empty_nodes(down)
     if filling := [each for each in cluster.members if each.refilling and not each.is_down]:
-        return _start_or(undecided, f"wait until {_names(filling)} is filled, and run 'ringwise status' again")
+        return _start_or(cluster, undecided, f"wait until {_names(filling)} is filled, and run 'ringwise status' again")
     # A member that was being filled holds up all others. The next is one whose directory is known to be unusable.
     member = max(undecided, key=lambda each: (each.refilling, each.in_its_place == EMPTY or each.outdated))
     machine = shared_machines(cluster.members).get(member.machine, [])
@@ -157,13 +165,13 @@ def _take_turns(cluster: ClusterStatus, down: Members) -> NextStep:
     argument = f"--machine {shlex.quote(member.machine)}" if is_whole_machine else shlex.quote(member.name)
     if not (any(each.weight for each in meant) or cluster.has_only_copy):
         return _give_up(cluster, meant, f"ringwise remove {argument}")
-    if not cluster.healing_can_refill:
+    if not cluster.healing_can_refill or cluster.dev_directory:  # `dev start` gives no empty directory to a member
         return _give_up(cluster, meant, f"ringwise replace {argument}")
     if member.in_its_place == EMPTY:
         return _await_empty_nodes([member])
     if _having({"healing_planned"}, cluster.members):
-        return _start_or(meant, "leave it to healing, which 'ringwise heal off' would prevent")
-    return _start_or(meant, "use an empty directory and --join, and healing refills it")
+        return _start_or(cluster, meant, "leave it to healing, which 'ringwise heal off' would prevent")
+    return _start_or(cluster, meant, "use an empty directory and --join, and healing refills it")
 
 
 def _await_empty_nodes(members: Members) -> NextStep:
@@ -175,14 +183,16 @@ def _give_up(cluster: ClusterStatus, members: Members, command: str) -> NextStep
     """Returns the advice to start these members or, if their directories are lost, to run `command`. The advice says which
     data are then lost.
     """
-    return _start_or(members, f"run '{command}'{_loss_text(cluster)}", command)
+    return _start_or(cluster, members, f"run '{command}'{_loss_text(cluster)}", command)
 
 
-def _start_or(members: Members, last_resort: str, command: str = "") -> NextStep:
+def _start_or(cluster: ClusterStatus, members: Members, last_resort: str, command: str = "") -> NextStep:
     """Returns the advice to start these members. `last_resort` says what to do if their directories are lost for good."""
     which = "newest" if any(each.outdated for each in members) else "own"
-    where = f"its {which} directory; if that is" if len(members) == 1 else f"their {which} directories; if these are"
-    return _step("start", members, f"start {_names(members)} on {where} lost for good, {last_resort}", command)
+    where = f"its {which} directory" if len(members) == 1 else f"their {which} directories"
+    that = "that is" if len(members) == 1 else "these are"
+    start = f"start {_names(members)} on {where}{_by_dev(cluster, 'start', members)}"
+    return _step("start", members, f"{start}; if {that} lost for good, {last_resort}", command)
 
 
 def _loss_text(cluster: ClusterStatus) -> str:
@@ -219,7 +229,8 @@ def _finish_changes(cluster: ClusterStatus) -> NextStep | None:
     This rule comes before the one on bad disks, because no second owner of a slot should stop while one is being filled.
     """
     if back := [each for each in cluster.members if each.lost]:
-        text = f"stop {_names(back)} if an empty node is to take its place; otherwise it keeps that after a minute"
+        stop = f"stop {_names(back)}{_by_dev(cluster, 'stop', back)}"
+        text = f"{stop} if an empty node is to take its place; otherwise it keeps that after a minute"
         return _step("wait", back, text)
     if filling := [each for each in cluster.members if each.refilling]:
         return _step("wait", filling, f"wait until {_names(filling)} is filled, and stop no other member until then")
@@ -257,8 +268,20 @@ def _mend_disks(cluster: ClusterStatus) -> NextStep | None:
 
 def _add_members(cluster: ClusterStatus) -> NextStep | None:
     if 0 < len(cluster.members) < cluster.replicas:
-        return _step("add", [], "start more nodes with --join, on empty directories")
+        how = f"'{_dev_command(cluster, 'add')}'" if cluster.dev_directory else "--join, on empty directories"
+        return _step("add", [], f"start more nodes with {how}")
     return None
+
+
+def _by_dev(cluster: ClusterStatus, verb: str, members: Members) -> str:
+    """Returns, in brackets, the commands of `ringwise dev` that "start" or "stop" these members, or "" in another cluster."""
+    commands = (_dev_command(cluster, f"{verb} {each.name}") for each in members)
+    return " ('" + "', '".join(commands) + "')" if cluster.dev_directory else ""
+
+
+def _dev_command(cluster: ClusterStatus, words: str) -> str:
+    is_default = cluster.dev_directory in ("", str(DIRECTORY))
+    return f"ringwise dev {words}" + ("" if is_default else f" --data-dir {shlex.quote(cluster.dev_directory)}")
 
 
 def _having(conditions: Set[str], members: Members) -> list[MemberStatus]:
