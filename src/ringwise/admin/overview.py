@@ -89,10 +89,12 @@ def described(document: Document, cluster: ClusterStatus, infos: Mapping[str, Ma
     """
     names = {member.id: member.name for member in document.members}
     http = {member.name: (member.public_host, member.http_port) for member in document.members}
+    missed = _missed_keys(infos)
     members = [
         {
             **asdict(member),
-            "state": state_of(member),
+            "state": "behind" if missed[member.id] and state_of(member) == "up" else state_of(member),
+            "missed_keys": missed[member.id],
             "http": http.get(member.name),
             "counters": {name: int(infos[member.id].get(name, 0)) for name in COUNTERS},
             "keys": int(keys) if (keys := infos[member.id].get("stored_keys")) else None,
@@ -111,6 +113,16 @@ def described(document: Document, cluster: ClusterStatus, infos: Mapping[str, Ma
         "spokes": [[[names[node] for node in owners] for owners in route.lists] for route in sample],
         "flows": [(names[giver], names[taker], count) for (giver, taker), count in _flows(document)],
     }
+
+
+def _missed_keys(infos: Mapping[str, Mapping[str, str]]) -> Counter[str]:
+    """Returns how many hints wait for each member, by its id. Several nodes may keep a hint for the same key."""
+    missed: Counter[str] = Counter()
+    for info in infos.values():
+        for name, count in info.items():
+            if name.startswith("hints_for_"):
+                missed[name.removeprefix("hints_for_")] += int(count)
+    return missed
 
 
 def _errors(member: MemberStatus, info: Mapping[str, str]) -> int:

@@ -7,7 +7,7 @@ from importlib.resources import files
 from typing import TypeAlias
 
 from ringwise.server.access.rights import Rights
-from ringwise.server.commands.keys.explain import explanation_reply
+from ringwise.server.commands.keys.explain import explanation_reply, has_summary, value_reply
 from ringwise.server.http.login import credentials_of
 from ringwise.server.http.message import PAGE_TYPE, Answer, Refusal, Request, json_answer
 from ringwise.server.http.operations import Operations
@@ -57,8 +57,15 @@ async def cluster(overview: Overview | None, operations: Operations, request: Re
 
 
 async def key(operations: Operations, request: Request) -> Answer:
-    """Answers with each owner's copy of a key, as RW.EXPLAIN does. Unlike a read, it repairs nothing."""
+    """Answers with each owner's copy of a key, as RW.EXPLAIN does, and with the value that a client reads. Unlike a read, it
+    repairs nothing.
+    """
     operations = operations.for_request(text_of(request, "bucket", ""))
     node = operations.node
     explanation = await operations.explain(checked_key(request.query.get("key", b""), node.config))
-    return json_answer(json_value(explanation_reply(explanation, node.topology, node.now.wall_ms, node.bucket.number)))
+    reply = explanation_reply(explanation, node.topology, node.now.wall_ms, node.bucket.number)
+    reply["bucket"] = node.bucket.rules.label
+    reply["read"] = value_reply(explanation, node.topology, node.now.wall_ms)
+    # A summary is no value that could be kept, and where the last write wins, no client sees siblings.
+    reply["may_conflict"] = int(not (has_summary(explanation) or node.bucket.last_wins))
+    return json_answer(json_value(reply))

@@ -12,6 +12,8 @@ from collections.abc import Sequence
 from functools import partial, reduce
 from itertools import combinations
 
+from msgspec import structs
+
 from ringwise.core.cluster.bucket_catalog import context_key
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import ALL, LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG, ONE, QUORUM, STRONG
@@ -28,6 +30,7 @@ from ringwise.core.data.types.or_set import MEMBER, MEMBER_TOMBSTONE
 from ringwise.core.fibers import wait
 from ringwise.core.replication.reads.explain import ANSWERED, Copy, Explanation, Summary
 from ringwise.server.commands.keys.clock_text import Names
+from ringwise.server.commands.keys.key_info import type_of
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.parser import Key
 from ringwise.server.execute.planned import planned
@@ -44,9 +47,10 @@ def rw_explain(call: Call, key: Key) -> Value:
     return explanation_reply(explanation, node.topology, node.now.wall_ms, node.bucket.number)
 
 
-def explanation_reply(explanation: Explanation, topology: Topology, wall_ms: int, bucket: int = 0) -> Value:
-    owned = [copy.record for copy in explanation.copies if copy.state == ANSWERED]
-    all_records = owned + [copy.record for copy in explanation.fallbacks if copy.record]
+def explanation_reply(
+    explanation: Explanation, topology: Topology, wall_ms: int, bucket: int = 0
+) -> dict[bytes | str, Value]:
+    all_records = _records_of(explanation)
     merged = _merged(all_records)
     siblings = versions.siblings(merged, wall_ms) if merged else []
     state = records.unpack(merged) if merged else records.NOTHING
@@ -82,6 +86,35 @@ def explanation_reply(explanation: Explanation, topology: Topology, wall_ms: int
     }
 
 
+def value_reply(explanation: Explanation, topology: Topology, wall_ms: int) -> Value:
+    """Returns the version that a client reads if all these copies answer, or None if the key is absent. Its field `kind` is
+    the reply of TYPE, or "hyperloglog", or "large collection" if the value is only a summary.
+    """
+    merged = _merged(_records_of(explanation))
+    live = versions.visible_version(merged, wall_ms)
+    if live is None:
+        return None
+    kind = type_of(live)
+    summaries = [each for each in _records_of(explanation) if isinstance(each, Summary)]
+    if any(live in records.unpack(each).siblings for each in summaries):
+        kind = "large collection"
+    elif live.content_type == hyperloglog.ESTIMATE:
+        kind = "hyperloglog"
+        live = structs.replace(live, value=versions.hyperloglog_value(merged, wall_ms))
+    elif not versions.is_plain(live):
+        live = versions.siblings(merged, wall_ms)[0]
+    return {**_sibling(live, Names(topology, [live.actor]), wall_ms), "kind": kind}
+
+
+def has_summary(explanation: Explanation) -> bool:
+    return Summary in map(type, _records_of(explanation))
+
+
+def _records_of(explanation: Explanation) -> list[bytes]:
+    owned = [copy.record for copy in explanation.copies if copy.state == ANSWERED]
+    return owned + [copy.record for copy in explanation.fallbacks if copy.record]
+
+
 def _in_order(siblings: list[Sibling]) -> list[Sibling]:
     """Sorts the versions of a record for display: the newest first, and behind them the elements of a list or the rows of a
     stream, in their own order.
@@ -109,8 +142,8 @@ def _merged(copies: Sequence[bytes]) -> bytes:
 
 
 def _covers(record: bytes, other: bytes) -> bool:
-    has_summary = Summary in (type(record), type(other))
-    return versions.has_seen_all(record, other) if has_summary else versions.covers(record, other)
+    is_summary = Summary in (type(record), type(other))
+    return versions.has_seen_all(record, other) if is_summary else versions.covers(record, other)
 
 
 def _compared(record: bytes, others: list[bytes]) -> str:
@@ -135,7 +168,7 @@ _MAP_ROLES = {
 }
 
 
-def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> Value:
+def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> dict[bytes | str, Value]:
     state = "deleted" if sibling.tombstone else "live" if versions.is_live(sibling, wall_ms) else "expired"
     value = b"" if sibling.tombstone else sibling.value
     content_type = sibling.content_type

@@ -16,15 +16,19 @@ const html = (name, attributes = {}, ...children) => filled(document.createEleme
 const svg = (name, attributes = {}, ...children) =>
   filled(document.createElementNS("http://www.w3.org/2000/svg", name), attributes, children);
 
-// Leaves equal content alone, so that selected text and the focus survive an update.
+// Leaves equal content alone, so that selected text survives an update. A link or a button that stays keeps the focus.
 function show(id, ...children) {
-  const fresh = html("div", {}, ...children);
-  if (fresh.innerHTML !== byId(id).innerHTML) byId(id).replaceChildren(...fresh.childNodes);
+  const fresh = html("div", {}, ...children), target = byId(id), focused = document.activeElement;
+  if (fresh.innerHTML === target.innerHTML) return;
+  const successor = target.contains(focused) ? [...fresh.querySelectorAll("a, button")].find(each => each.isEqualNode(focused)) : null;
+  target.replaceChildren(...fresh.childNodes);
+  successor?.focus({preventScroll: true});
 }
 
 const sum = numbers => numbers.reduce((total, each) => total + each, 0);
 const count = number => Math.round(number).toLocaleString("en");
 const rounded = number => number.toLocaleString("en", {maximumSignificantDigits: 3});
+const timeOfDay = ms => new Date(ms).toLocaleTimeString("en-GB");
 const brief = number => number.toLocaleString("en", {notation: "compact", maximumSignificantDigits: number < 1 ? 1 : 3});
 const plural = (number, one, many = one + "s") => `${count(number)} ${number === 1 ? one : many}`;
 function size(bytes) {
@@ -40,9 +44,13 @@ function coloured(name, classes = "") {
 const named = name => [html("span", coloured(name, "swatch")), html("b", {}, name)];
 
 // The JSON of an answer; throws an error with the node's own message.
-async function ask(path, options = {}) {
-  const answer = await fetch(location.origin + path, {signal: AbortSignal.timeout(30000), ...options});
-  const body = await answer.json();
-  if (!answer.ok) throw new Error(body.message);
-  return body;
+async function ask(path, options = {}, timeoutMs = 30000) {
+  try {
+    const answer = await fetch(location.origin + path, {signal: AbortSignal.timeout(timeoutMs), ...options});
+    const body = await answer.json();
+    if (!answer.ok) throw new Error(body.message);
+    return body;
+  } catch (error) {
+    throw error.name === "TimeoutError" ? new Error(`no answer within ${timeoutMs / 1000} s`) : error;
+  }
 }

@@ -12,6 +12,7 @@ const COPY_STATES = {
   refused: ["bad", "refused", "It cannot read its copy now."],
 };
 let inspected = null; // {key, bucket} of the last question
+let draftName = null, isMerging = false;
 
 const binaryOf = value => value.base64 ? atob(value.base64) : Array.from(new TextEncoder().encode(value), each => String.fromCharCode(each)).join("");
 const escaped = (binary, pattern, prefix) => binary.replace(pattern, each => prefix + each.charCodeAt(0).toString(16).padStart(2, "0"));
@@ -22,41 +23,58 @@ function readable(value) {
 // Collections and counters are shown as text, which cannot be written back.
 const isPlain = sibling => sibling.state === "live" && !sibling.type.startsWith("application/vnd.ringwise.");
 
-async function inspect(key, bucket, news = "") {
-  const question = inspected = {key, bucket};
-  let explained = null, message;
+// `outcome` tells how a merge has ended.
+async function inspect(key, bucket, outcome = "") {
+  const question = inspected = {key, bucket}, askedMs = Date.now();
+  let explained = null, siblings = [], message;
   try {
     explained = await ask(`/live/key?key=${escaped(binaryOf(key), /\W/g, "%")}&bucket=${encodeURIComponent(bucket)}`);
-    const values = explained.siblings.length, hasAnswer = explained.owners.some(owner => owner.state === "answered");
+    if (explained.may_conflict && explained.siblings.length > 1) siblings = explained.siblings;
+    const hasAnswer = explained.owners.some(owner => owner.state === "answered");
     message = [
-      html("code", {}, readable(key)), ` lies in slot ${explained.slot}. `,
-      !hasAnswer ? "No owner answers." : values > 1 ? `It has ${values} siblings.` : values ? "It has one value." : "It has no value.",
-      ` These were its copies at ${new Date().toLocaleTimeString("en-GB")}.`,
-      explained.clock ? " A clock counts the writes that a copy has seen, by the node that took them." : "",
+      html("code", {}, readable(key)), ` lies in slot ${explained.slot} of bucket ${explained.bucket}. `,
+      !hasAnswer ? "No owner answers." : siblings.length ? `It has ${siblings.length} siblings.` : explained.read ? "It has one value." : "It has no value.",
+      ` That was its state at ${timeOfDay(askedMs)}.`,
     ];
   } catch (error) {
-    message = [`The key cannot be inspected: ${error.message}`];
+    message = [errorLine(`The key cannot be inspected: ${error.message}`)];
   }
   if (question !== inspected) return;
-  show("key-message", news, ...message);
+  show("key-message", outcome, ...message);
+  show("read", ...(explained?.read ? readLines(explained.read, siblings.length) : []));
+  byId("conflict").hidden = !siblings.length;
+  byId("siblings").replaceChildren(...siblings.map(siblingBox));
+  byId("versions").hidden = !explained;
   const copies = explained ? [...explained.owners.map(copy => copyBox(copy, "owner")), ...explained.stand_ins.map(copy => copyBox(copy, "fallback"))] : [];
   byId("copies").replaceChildren(...copies);
-  const siblings = explained?.siblings ?? [];
-  byId("conflict").hidden = siblings.length < 2;
-  byId("siblings").replaceChildren(...siblings.map(siblingBox));
-  byId("merged").value = "";
-  ring.key = explained && {...explained, bucket};
+  clearMergeError();
+  if (explained) chooseDraft(JSON.stringify([explained.bucket, key]));
+  ring.key = explained && {...explained, askedMs};
   drawRing();
 }
 
-function versionLines(version) {
-  const facts = [`version ${version.dot}`, version.state === "live" ? "" : version.state, version.type,
-    version.ttl_ms > 0 ? `expires in ${count(version.ttl_ms / 1000)} s` : ""];
-  return [
-    ...(version.state === "deleted" ? [] : [html("p", {class: "value"}, readable(version.value))]),
-    html("p", {class: "quiet"}, facts.filter(Boolean).join(" · ")),
-  ];
+// What was typed as the merged value stays until another key is shown.
+function chooseDraft(name) {
+  if (name !== draftName) byId("merged").value = "";
+  draftName = name;
 }
+
+const errorLine = text => html("span", {class: "error", role: "alert"}, text);
+const clearMergeError = () => byId("conflict").querySelector(".error")?.remove();
+const factsLine = (version, ...facts) => html("p", {class: "quiet"}, [
+  ...facts, version.type, version.flags && `flags ${version.flags}`, version.ttl_ms > 0 && `expires in ${count(version.ttl_ms / 1000)} s`,
+].filter(Boolean).join(" · "));
+
+const readLines = (read, hasSiblings) => [
+  html("h3", {}, hasSiblings ? "What a Redis client reads" : "What a client reads"),
+  html("p", {class: "value"}, readable(read.value)),
+  factsLine(read.kind === "string" ? read : {ttl_ms: read.ttl_ms}, `type ${read.kind}`),
+];
+
+const versionLines = version => [
+  ...(version.state === "deleted" ? [] : [html("p", {class: "value"}, readable(version.value))]),
+  factsLine(version, `version ${version.dot}`, version.state === "live" ? "" : version.state),
+];
 
 function copyBox(copy, role) {
   const answered = copy.state === "answered", [tone, state, meaning] = COPY_STATES[answered ? copy.compared : copy.state];
@@ -77,22 +95,36 @@ function copyBox(copy, role) {
 
 const siblingBox = sibling => html(
   "div", {class: "box"}, ...versionLines(sibling),
-  ...(isPlain(sibling) ? [html("button", {onclick: () => replaceSiblings(sibling)}, "Keep only this")] : []),
+  ...(isPlain(sibling) ? [html("button", {onclick: ({target}) => replaceSiblings(target, sibling)}, "Keep only this")] : []),
 );
 
-// The context makes the write replace exactly the versions that are shown.
-async function replaceSiblings({value, type, flags, ttl_ms}) {
-  const {key, bucket, context} = ring.key;
-  const item = {key_base64: btoa(binaryOf(key)), value_base64: btoa(binaryOf(value)), context, flags};
+// Writes a value if the key is still as it is shown. Returns whether it was.
+async function writeIfCurrent({key, bucket, context, askedMs}, {value, type, flags, ttl_ms}) {
+  const item = {key_base64: btoa(binaryOf(key)), value_base64: btoa(binaryOf(value)), context, if_current: true, flags};
   if (type) item.content_type = type;
-  if (ttl_ms > 0) item.ttl = ttl_ms / 1000;
+  if (ttl_ms > 0) item.ttl = (ttl_ms - (Date.now() - askedMs)) / 1000;
+  if (item.ttl <= 0) return false;
+  const {results: [result]} = await ask(`/api/v1/buckets/${encodeURIComponent(bucket)}/batch/put`,
+    {method: "POST", headers: {"Content-Type": "application/json"}, body: JSON.stringify({items: [item]})});
+  if (result.status !== 200 && result.error !== "context_overtaken") throw new Error(result.message);
+  return result.status === 200;
+}
+
+async function replaceSiblings(button, version) {
+  if (isMerging) return; // a second click would be refused because of the first
+  const shown = ring.key;
+  isMerging = true;
+  clearMergeError();
   try {
-    const {results: [result]} = await ask(`/api/v1/buckets/${encodeURIComponent(bucket || "0")}/batch/put`,
-      {method: "POST", headers: {"Content-Type": "application/json"}, body: JSON.stringify({items: [item]})});
-    if (result.status !== 200) throw new Error(result.message);
-    await inspect(key, bucket, "Merged. ");
+    const isMerged = await writeIfCurrent(shown, version);
+    if (isMerged) chooseDraft(null);
+    await inspect(shown.key, shown.bucket, isMerged ? "Merged. " :
+      errorLine("Not merged: the key was written, was deleted or has expired since it was shown. This is its present state. "));
+    byId("key-message").focus(); // the button may be gone
   } catch (error) {
-    show("key-message", `The merge is not confirmed: ${error.message}. Inspect the key again to see what it has.`);
+    button.after(errorLine(`The merge is not confirmed: ${error.message}. Inspect the key again to see what it has.`));
+  } finally {
+    isMerging = false;
   }
 }
 
@@ -107,5 +139,5 @@ byId("merge").addEventListener("submit", event => {
   event.preventDefault();
   const {siblings} = ring.key, {type, flags} = siblings.find(isPlain) ?? {type: "", flags: 0};
   const lives = siblings.map(sibling => sibling.ttl_ms);
-  replaceSiblings({value: byId("merged").value, type, flags, ttl_ms: lives.includes(-1) ? -1 : Math.max(...lives)});
+  replaceSiblings(byId("merge").querySelector("button"), {value: byId("merged").value, type, flags, ttl_ms: lives.includes(-1) ? -1 : Math.max(...lives)});
 });

@@ -33,7 +33,7 @@ function addEvents(before, now) {
     const earlier = before.members.find(each => each.name === member.name);
     if (!earlier) changes.push(["warn", `${member.name} joins`]);
     else if (stateOf(earlier) !== stateOf(member)) {
-      changes.push([isAway(member) ? "bad" : member.state === "up" ? "good" : "warn", `${member.name} ${stateOf(member)}`]);
+      changes.push([member.away ? "bad" : member.state === "up" ? "good" : "warn", `${member.name} ${stateOf(member)}`]);
     } else if (member.answers && member.uptime_s < earlier.uptime_s) changes.push(["warn", `${member.name} restarted`]);
   }
   for (const {name} of before.members) if (!now.members.some(each => each.name === name)) changes.push(["warn", `${name} gone`]);
@@ -53,7 +53,7 @@ function eventMarks(x, top, bottom, width) {
     if (line >= 0) ends[line] = start + length + 8;
     return svg(
       "g", {class: `event ${event.tone}`},
-      svg("title", {}, `${new Date(event.time_ms).toLocaleTimeString("en-GB")}: ${event.texts.join(", ")}`),
+      svg("title", {}, `${timeOfDay(event.time_ms)}: ${event.texts.join(", ")}`),
       svg("line", {x1: x(event), x2: x(event), y1: top, y2: bottom}),
       ...(line < 0 ? [] : [svg("text", {x: x(event) + (isLeft ? -4 : 4), y: top + 12 + 13 * line, "text-anchor": isLeft ? "end" : "start"}, text)]),
     );

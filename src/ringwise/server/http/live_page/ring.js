@@ -7,14 +7,14 @@ const ring = {cluster: null, key: null, pointedAt: null};
 const at = (radius, angle) =>
   [Math.sin(2 * Math.PI * angle), -Math.cos(2 * Math.PI * angle)].map(each => Number((radius * each).toFixed(1)));
 const label = ([x, y], text, kind = "") => svg("text", {x, y, class: kind}, text);
-const isAway = member => member.state === "down" || member.cut_off || !member.linked;
 
 function drawRing() {
   const {cluster, key} = ring;
   if (!cluster) return;
   const {angles, orbit, radius, groups} = seats(cluster.members);
   const seat = name => at(orbit, angles.get(name));
-  const up = cluster.members.filter(member => !isAway(member)).length;
+  const up = cluster.members.filter(member => !member.away).length;
+  const upText = up < cluster.members.length ? "nodes are in reach" : "nodes are up"; // the others may run behind a partition
   const flows = cluster.flows.filter(([giver, taker]) => angles.has(giver) && angles.has(taker));
   const most = Math.max(...flows.map(flow => flow[2]));
   byId("ring").replaceChildren(
@@ -31,8 +31,8 @@ function drawRing() {
       d: `M${seat(giver)}Q${seat(giver).map((each, axis) => (each + seat(taker)[axis]) / 5)} ${seat(taker)}`,
     })),
     ...(key ? keyMarker(cluster, key, key.owners.filter(owner => angles.has(owner.node)).map(owner => seat(owner.node))) : []),
-    ...[...cluster.members].sort((one, other) => isAway(one) - isAway(other)).map(member => {
-      const [cx, cy] = seat(member.name), away = isAway(member);
+    ...[...cluster.members].sort((one, other) => one.away - other.away).map(member => {
+      const [cx, cy] = seat(member.name), {away} = member;
       return svg(
         "g", {...coloured(member.name, away ? "node away" : "node"), "data-member": member.name},
         svg("title", {}, `${member.name}: ${member.state}, ${plural(member.slots, "slot")}`),
@@ -40,7 +40,7 @@ function drawRing() {
         ...(radius >= 5 * member.name.length + 3 ? [label([cx, cy], member.name)] : []),
       );
     }),
-    ...(flows.length || key ? [] : [label([0, -8], `${up} of ${cluster.members.length}`, "large"), label([0, 18], "nodes are up", "small")]),
+    ...(flows.length || key ? [] : [label([0, -8], `${up} of ${cluster.members.length}`, "large"), label([0, 18], upText, "small")]),
   );
   highlight(ring.pointedAt);
   show("ring-caption",
@@ -79,7 +79,7 @@ function spokes(cluster) {
     const [cx, cy] = at(OUTER + 8, index * step);
     if (lists.length > 1) dots.push(svg("circle", {class: "moving", cx, cy, r: 2.2}));
   });
-  const away = new Set(cluster.members.filter(isAway).map(member => member.name));
+  const away = new Set(cluster.members.filter(member => member.away).map(member => member.name));
   const paths = [...cells].map(([name, d]) => svg("path", {...coloured(name, away.has(name) ? "cell away" : "cell"), d, "data-member": name}));
   return [...paths, ...dots];
 }
