@@ -131,7 +131,7 @@ def take_picture(file):
         inspect(browser, "cart:ada")
         browser.wait_for("#key-message", "It has 2 siblings")
         browser.run("document.activeElement.blur(), new Promise(done => setTimeout(done, SPAN_MIN_MS))")
-        height = browser.run("scrollY + document.querySelector('#copies').getBoundingClientRect().bottom + 14")
+        height = browser.run("scrollY + document.querySelector('#inspector').getBoundingClientRect().bottom + 8")
         browser.screenshot(file, WIDTHS["desktop"], height)
 
 
