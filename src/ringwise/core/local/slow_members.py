@@ -29,8 +29,6 @@ NOTED_DELAY_MS = 100  # A member gets a note when probes have found such a delay
 NOTED_AFTER_MS = 5_000.0  # for so long.
 NOTED_ROUND_MS_MAX = 250.0  # A longer round counts as this, so that a few samples of a busy node name nobody.
 NOTING_USUAL_MS_MAX = 75  # A node whose witnesses take longer names nobody. Its own link may be narrow.
-FURTHER_ROUNDS_MAX = 50
-PROLONGING_USUAL_MS_MAX = 20  # A node whose witnesses take longer is busy, and probes nobody for further rounds.
 DISK, PROBES = "disk", "probes"
 
 
@@ -48,9 +46,7 @@ class SlowMembers(NodeProtocol):
         # By member and source: a delay, and the time until which it counts.
         self._findings: dict[tuple[NodeId, str], tuple[float, float]] = {}
         self._suspects: dict[NodeId, float] = {}  # Each is probed until this time.
-        # These two grow while a member is delayed, and shrink afterwards.
-        self._further_rounds: dict[NodeId, int] = {}
-        self._delayed_for_ms: dict[NodeId, float] = {}
+        self._delayed_for_ms: dict[NodeId, float] = {}  # It grows while a member is delayed, and shrinks afterwards.
         self._next_word_ms = self._next_round_ms = -inf
         self.timer = self._timers.add(self._look, self._peers.new_suspect)
 
@@ -82,7 +78,7 @@ class SlowMembers(NodeProtocol):
         """Runs a round of probes if any member has lately been slow to answer."""
         now_ms = self._now.now_ms
         peers = self._peers
-        for peer in (*peers.suspects, *peers.quiet, *self._topology.slow, *self._further_rounds):
+        for peer in (*peers.suspects, *peers.quiet, *self._topology.slow, *self._delayed_for_ms):
             self._suspects[peer] = now_ms + KNOWN_FOR_MS
         peers.suspects.clear()
         self._suspects = {
@@ -98,7 +94,6 @@ class SlowMembers(NodeProtocol):
             self._delays.stop()
         for peer, delay_ms in delays_ms.items():
             self._find(peer, PROBES, delay_ms)
-        self._prolong_probing(delays_ms)
         self._note_lasting_delays(delays_ms)
 
     def _grade_members(self) -> None:
@@ -109,29 +104,12 @@ class SlowMembers(NodeProtocol):
             self._topology.set_slow(slow)
             self._keep_order()
 
-    def _prolong_probing(self, delays_ms: dict[NodeId, float]) -> None:
-        """Gives each suspect that is much delayed one more round of probes after it has become quick again.
-
-        A member with a narrow link gets little traffic once it is asked last, and then may look quick.
-        """
-        is_idle = self._delays.usual_ms <= PROLONGING_USUAL_MS_MAX
-        before = self._further_rounds
-        self._further_rounds = {}
-        for peer in self._suspects:
-            rounds = before.get(peer, 0)
-            if is_idle and delays_ms.get(peer, 0.0) >= NOTED_DELAY_MS:
-                rounds = min(rounds + 1, FURTHER_ROUNDS_MAX)
-            elif (peer, PROBES) not in self._findings:
-                rounds -= 1
-            if rounds > 0:
-                self._further_rounds[peer] = rounds
-
     def _note_lasting_delays(self, delays_ms: dict[NodeId, float]) -> None:
         """Updates for how long each member has been delayed with `delays_ms`, the result of one round of probes. The node's
         status names the suspects that have reached NOTED_AFTER_MS.
 
-        Other rounds do not reset that time, but lower it: a link that loses packets is quick between its stalls, and now and
-        then TCP gives it up. A node whose witnesses stall adds no time, because the bad link may be its own.
+        Other rounds do not reset that time, but lower it: a narrow link looks quick once it is asked last, and one that loses
+        packets is quick between its stalls. A node whose witnesses stall adds no time, because the bad link may be its own.
         """
         can_judge = self._delays.usual_ms <= NOTING_USUAL_MS_MAX and not self._delays.is_stalling
         step_ms = min(self._delays.round_ms, NOTED_ROUND_MS_MAX)
