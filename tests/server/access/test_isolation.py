@@ -190,9 +190,8 @@ async def answer_of(teams, method, target, body):
 
 @pytest.mark.parametrize("route", [*ROUTES, *LIVE_ROUTES], ids=lambda route: route.name)
 def test_no_route_shows_or_changes_another_bucket(teams, route):
-    body = {"batch_get": {"keys": ["k"]}, "batch_put": {"items": [{"key": "k", "value": "v"}]}}.get(
-        route.name, {"value": "v"}
-    )
+    bodies = {"batch_get": {"keys": ["k"]}, "batch_put": {"items": [{"key": "k", "value": "v"}]}, "delete": {}}
+    body = bodies.get(route.name, {"value": "v"})
     path, statuses = route.path.replace("{key}", "k"), {}
     for label in (*OTHERS, "mine", ""):
         target = path.replace("/api/v1/", f"/api/v1/buckets/{label}/") if label else path

@@ -153,7 +153,7 @@ def test_a_value_that_expires_does_not_end_one_that_it_has_not_seen(cluster, lif
 
 def test_a_later_expiry_does_not_change_which_value_is_shown(cluster):
     cluster.ask("SET k lasting EX 60")
-    cluster.ask("RW.PUT k brief CONTEXT none EX 5")
+    assert fields(cluster.ask("RW.PUT k brief CONTEXT none EX 5"))["siblings"] == 2
     for line in ("EXPIRE k 100", "PERSIST k", "EXPIRE k 1"):
         assert cluster.ask(line) == 1 and cluster.shown() == "lasting"
 
