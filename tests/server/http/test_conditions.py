@@ -57,8 +57,8 @@ def test_a_batch_refuses_a_condition_for_all_its_items(http, header):
         "Content-Range: bytes 0-2/10",
         "Range: bytes=0-2",
         'If-Range: "x"',
-        "If-Modified-Since: Sat, 01 Jan 2000 00:00:00 GMT",
-        "Expires: Sat, 01 Jan 2050 00:00:00 GMT",
+        "Expires: 3600",
+        "Expires: Sat, 01 Jan 2150 00:00:00 GMT",
         "X-Ringwise-TTL: 60",
         "X-Ringwise-Contxt: abc",
         "If-None-Match: without-quotes",
@@ -70,6 +70,12 @@ def test_a_write_refuses_a_header_that_it_cannot_obey(http, method, header):
     answer = http(method, KEY, b"new" if method == "PUT" else None, **{name: value})
     assert answer.status == 400 and name.lower() in told(answer)["message"].lower()
     assert values(http) == ["old"]
+
+
+@pytest.mark.parametrize("expires", ["0", "-1", "Thu, 01 Jan 1970 00:00:00 GMT"])
+def test_a_write_may_have_the_headers_that_keep_caches_away(http, expires):
+    assert http("PUT", KEY, {"value": "new"}, Expires=expires, If_Modified_Since="0", Pragma="no-cache").status == 200
+    assert told(http("GET", KEY))["ttl"] is None
 
 
 def test_a_read_obeys_if_match_and_may_answer_a_range_in_full(http):

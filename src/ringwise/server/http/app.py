@@ -116,7 +116,7 @@ class App:
         request = Request(method, path, query_of(query), headers, key, bucket)
         route, handler = methods[method]
         if route.path.startswith(ABOUT_KEYS):
-            check_headers(request, route)
+            check_headers(request, route, self._operations.node.now.wall_ms)
         return Match(request, route, handler, _body_limit(request, self._operations.node.config))
 
     async def answer(self, match: Match, rights: Rights, has_given_up: Callable[[], bool] = lambda: False) -> Answer:

@@ -39,7 +39,7 @@ IfCurrent = Annotated[
     bool,
     _meta(
         "Refuse the write (412) if the key was written or deleted after the context was read, as far as the owners that are read "
-        "first know. Of two such writes, one succeeds, except in a partition"
+        "first know. Of two such writes, one succeeds, unless availability is chosen and a partition separates them"
     ),
 ]
 Ignored = Annotated[str, _meta("Ignored, so that the reply to a GET can be changed and sent back")]

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from datetime import UTC, datetime
+from email.utils import parsedate
 
 from ringwise.server.http.message import Refusal, Request
 from ringwise.server.http.parse import CONTEXT_HEADER
@@ -33,17 +35,31 @@ _INSTEAD = {
 }
 
 
-def check_headers(request: Request, route: Route) -> None:
+def check_headers(request: Request, route: Route, wall_ms: int) -> None:
     """Raises Refusal if a request about keys has a condition or an expiry in a header that its route does not obey."""
     meaningful = _OF_WRITES if route.writes else _OF_READS
     for header in request.headers:
         name = header.lower()
         if name.startswith(meaningful) and name not in map(str.lower, route.headers):
+            if _is_for_caches(name, request.header(header), wall_ms):
+                continue
             advice = _INSTEAD.get(name, "leave it out") if route.writes else "leave it out"
             message = f"this request does not take the header {header[:64]}, and nothing was changed; {advice}"
             if name == "if-unmodified-since":
                 raise Refusal(501, "not_implemented", message)
             raise Refusal(400, "unsupported_header", message)
+
+
+def _is_for_caches(name: str, value: str, wall_ms: int) -> bool:
+    """Returns whether a header only keeps caches away, for which some clients add it to every request.
+
+    A write must ignore If-Modified-Since (RFC 9110, 13.1.3). An Expires of 0, -1 or a past date asks for no time to live.
+    """
+    if name != "expires":
+        return name == "if-modified-since"
+    date = parsedate(value)
+    now = datetime.fromtimestamp(wall_ms / 1000, UTC).timetuple()
+    return value.strip() in ("0", "-1") or (date is not None and date[:6] < now[:6])
 
 
 def has_conditions(request: Request) -> bool:

@@ -115,7 +115,7 @@ def deletion_of(request: Request, key: bytes) -> Write:
     """Returns the write that a DELETE request asks for, from its context header and its JSON body, if it has one. Raises
     Refusal if either is invalid.
     """
-    body = _decoded(request.body, Delete) if request.body else Delete()
+    body = Delete() if request.body in (b"", b"null") else _decoded(request.body, Delete)
     return _with_context(DELETE, _context(body, context_header(request), key), body.if_current)
 
 
