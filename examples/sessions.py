@@ -50,7 +50,7 @@ class Sessions:
         return False
 
     def log_out(self, key: str) -> None:
-        self._kv.delete(key)
+        self._kv.delete(key, level="strong")  # A majority sees it, so no change can pass it.
 
 
 def main() -> None:

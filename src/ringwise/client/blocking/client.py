@@ -106,11 +106,13 @@ class Client:
         and any other value stays as a sibling. `context` does the same with the token of a `Reply` or a `Written`. Without
         either, the value replaces any other, as with SET.
 
-        The value expires after `ttl` seconds, or with `keep_ttl` when the key would have. Without either, it stays.
+        The value expires after `ttl` seconds, or with `keep_ttl` when the key would have. Without either, it gets the
+        bucket's time to live, if there is one.
 
         With `if_current`, the call raises `ContextOvertaken` and writes nothing if the key was written or deleted after that
-        read, as far as the owners that are read first can tell. Of two such puts only one succeeds, except in a partition. A
-        linearizable key keeps no siblings, so there a put with `seen` or `context` always has this condition.
+        read, as far as the owners that are read first can tell. Of two such puts only one succeeds, unless availability is
+        chosen and a partition separates them. A linearizable key, a counter and a collection cannot stay as a sibling, so on
+        these a put with `seen` or `context` has this condition anyway.
         """
         writing = Writing(self._one, self._stored(key), level or self._level, self._deadline(timeout))
         new = Value.checked(value, content_type, flags, ttl, keep_ttl)

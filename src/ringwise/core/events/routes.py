@@ -20,8 +20,8 @@ from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging.context_writes import survivor
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.merging.linearizable import is_linearizable
-from ringwise.core.data.merging.versions import Write
-from ringwise.core.data.record import Sibling
+from ringwise.core.data.merging.versions import Write, visible_version
+from ringwise.core.data.record import Sibling, head_of
 from ringwise.core.events.audience import Audience
 from ringwise.core.events.kinds import DEL, EXPIRE, KINDS, NEW, OF_OPERATIONS, Look
 from ringwise.core.events.publisher import Announcement, KeyEvents
@@ -250,8 +250,9 @@ class EventRoutes(NodeProtocol):
             if (before := kind.look(record, wall_ms)) is None:
                 announcement.finds_absent(key, record)
             after = None if left is None else Look(None, left.expiry_ms)
-            announcement.add(key, kind.events(before, after))
-            announcement.leaves(key, after, wall_ms)
+            if not (isinstance(left, Sibling) and _is_shown(left, record, wall_ms)):
+                announcement.add(key, kind.events(before, after))
+                announcement.leaves(key, after, wall_ms)
             self._writes.write(
                 key, write, level, announcement, index, bucket, stamp=stamp, blind=blind, has_waited=True
             )
@@ -286,3 +287,8 @@ def _left_by(write: Write, record: bytes, bucket: Bucket, wall_ms: int) -> Write
     if not write.tombstone:
         return write
     return None if write.context is None or bucket.last_wins else survivor(write.context, record, wall_ms)
+
+
+def _is_shown(version: Sibling, record: bytes, wall_ms: int) -> bool:
+    shown = visible_version(head_of(record), wall_ms)
+    return shown is not None and shown.dot == version.dot

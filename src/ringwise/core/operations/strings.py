@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.context_writes import sparing_unseen
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import head_of, is_row
 from ringwise.core.data.types.counter import DELETES_EARLIER, VisibleValue, cut_tag
@@ -124,7 +125,13 @@ def put_if_current(
 
 
 def delete_if_current(working_copy: WorkingCopy, token: bytes) -> None:
-    working_copy.write(Write(b"", tombstone=True, context=_current_context(working_copy, token)))
+    """Deletes a key only if it has not changed since the client read it. A concurrent value stays visible, unless the key
+    keeps no siblings (V6).
+    """
+    deletion = Write(b"", tombstone=True, context=(context := _current_context(working_copy, token)))
+    if not (working_copy.is_linearizable or working_copy.bucket.last_wins):
+        deletion = sparing_unseen(deletion, context, working_copy.record, working_copy.wall_ms)
+    working_copy.write(deletion)
 
 
 def check_stamp(working_copy: WorkingCopy, context: Context) -> None:

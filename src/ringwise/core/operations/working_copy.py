@@ -18,7 +18,7 @@ from ringwise.core.data.collections.replaced_types import hidden_bytes
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
-from ringwise.core.data.record import FORM_AT, PLAIN, Sibling
+from ringwise.core.data.record import FORM_AT, GENERAL, PLAIN, Sibling
 from ringwise.core.data.types.counter import CONTRIBUTION, DELETES_EARLIER, EXPIRY, has_expired
 from ringwise.core.data.types.or_set import is_overruled
 from ringwise.core.errors import CollectionTooLarge, WrongType
@@ -205,7 +205,11 @@ class WorkingCopy(Struct, eq=False):
             ]
             if len(ahead) < len(replaced) and (shown := self.visible()) is not None and not versions.is_plain(shown):
                 replaced = ahead  # without a register that has passed, its members would be back
-        origin = 0 if not record or record[FORM_AT] == PLAIN else versions.collection_origin(record, self.wall_ms)
+        origin = 0
+        if record and record[FORM_AT] != PLAIN:
+            origin = versions.collection_origin(record, self.wall_ms)
+            if record[FORM_AT] == GENERAL:
+                replaced = [*replaced, *versions.expired_siblings(record, self.wall_ms)]  # or they would live again
         self._record = self.dots.replace_one(
             record, EXPIRY, b"", replaced, self.stamp or self.clock.issue(), origin, expiry_ms
         )

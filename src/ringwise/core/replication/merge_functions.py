@@ -21,6 +21,7 @@ from ringwise.core.data.merging.outline import outline
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import CHECKSUM_BYTES, Sibling
 from ringwise.core.data.types.collection_json import COLLECTION_TYPES, ESTIMATE_TYPE
+from ringwise.core.data.types.counter import age_key
 from ringwise.core.errors import Failure
 from ringwise.core.local.shared_state import NodeProtocol, SharedState
 from ringwise.core.replication.reads.read import ReadCoordinator
@@ -112,7 +113,7 @@ class MergeFunctions(NodeProtocol):
             self._fail(state, [read], record, f"{MERGES_MAX} merges wait already")
         else:
             self._running[state] = [read]
-            values = [each.value for each in reversed(siblings)]
+            values = [each.value for each in sorted(siblings, key=age_key)]
             self._merger.run(name, values, partial(self._write, state, record, siblings[0]))
 
     def _write(self, state: State, record: bytes, newest: Sibling, outcome: Outcome) -> None:

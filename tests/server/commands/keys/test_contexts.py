@@ -3,14 +3,18 @@
 import random
 
 import pytest
+from tests.core.nodes import Heard
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 from tests.server.key_events import Listener, rest, with_events
 
 from ringwise.core.cluster.formats import Format
+from ringwise.core.consistency import QUORUM
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.remainder import DeadState
+from ringwise.core.data.merging.versions import Write
+from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE
 
 NODES = "abcde"
 
@@ -78,26 +82,77 @@ def test_a_deletion_leaves_an_older_value_from_the_other_side_of_a_partition(clu
     assert [cluster.shown(name) for name in "ac"] == ["older", "older"]
 
 
+FIELDS = " ".join(f"field{number} {number}" for number in range(300))
+MEMBERS = " ".join(f"{number} member{number}" for number in range(300))
+
+
+@pytest.mark.parametrize("name", "cd")
 @pytest.mark.parametrize(
     ("first", "later", "read", "left"),
     [
+        ("PING", "INCRBY k 6", "GET k", "6"),
+        ("PING", "HINCRBY k f 6", "HGET k f", "6"),
         ("SET k 5", "INCR k", "GET k", "6"),
         ("INCRBY k 5", "INCR k", "GET k", "6"),
         ("HSET k f 5", "HINCRBY k f 1", "HGET k f", "6"),
-        ("ZADD k 5 m", "ZINCRBY k 1 m", "ZSCORE k m", "6"),
-        ("SADD k a", "SADD k b", "SMEMBERS k", ["b"]),
-        ("RPUSH k a", "RPUSH k b", "LRANGE k 0 -1", ["b"]),
+        pytest.param(f"HSET k f 5 {FIELDS}", "HINCRBY k f 1", "HGET k f", "6", id="large hash"),
+        pytest.param(f"ZADD k 5 m {MEMBERS}", "ZINCRBY k 1 m", "ZSCORE k m", "6", id="large sorted set"),
+        ("SADD k a", "SADD k b", "SCARD k", 2),
+        ("RPUSH k a", "RPUSH k b", "LRANGE k 0 -1", ["a", "b"]),
+        ("PFADD k a", "PFADD k b", "PFCOUNT k", 2),
     ],
 )
-def test_a_deletion_leaves_increments_and_members_that_it_has_not_seen(cluster, first, later, read, left):
+def test_a_counter_or_collection_that_has_changed_stays_whole(cluster, name, first, later, read, left):
     cluster.ask(first)
     context = cluster.context()
     cluster.ask(later, "b")
-    cluster.ask(f"RW.DEL k CONTEXT {context}", "c")
-    assert cluster.ask(read) == left
-    cluster.ask(f"RW.DEL k CONTEXT {cluster.context()}", "d")
+    assert cluster.ask(f"RW.PUT k mine CONTEXT {context}", name).startswith("-OVERTAKEN")
+    for _ in range(3):
+        reply = fields(cluster.ask(f"RW.DEL k CONTEXT {context}", name))
+        assert (reply["siblings"], reply["context"]) == (1, None)
+    assert cluster.ask(read) == cluster.ask(read, "e") == left
+    assert (
+        len([each for each in versions.living_versions(cluster.record()) if each.content_type == MEMBER_TOMBSTONE]) == 1
+    )
+    cluster.ask(f"RW.DEL k CONTEXT {cluster.context()}", name)
     assert cluster.shown() is None
     assert cluster.ask("INCR k") == 1
+    assert fields(cluster.ask(f"RW.PUT k mine CONTEXT {cluster.context()}", name))["siblings"] == 1
+
+
+def test_a_new_counter_does_not_inherit_the_expiry_of_a_deleted_value(cluster):
+    cluster.ask("SET k 1")
+    context = cluster.context()
+    cluster.ask("EXPIRE k 5")
+    cluster.ask(f"RW.DEL k CONTEXT {context}")
+    assert (cluster.ask("INCR k"), cluster.ask("TTL k")) == (1, -1)
+
+
+def test_a_deletion_with_a_condition_leaves_a_value_from_the_other_side_of_a_partition(cluster):
+    cluster.ask("SET k seen")
+    cluster.command("cut", "cd")
+    cluster.command("tick", "3000")
+    cluster.ask("SET k unseen", "c")
+    cluster.command("tick", "2000")
+    deletion = Write(b"", tombstone=True, context=versions.context_of(cluster.record()), if_current=True)
+    cluster.begin(node := cluster.node("a"))
+    node.write(b"k", deletion, QUORUM, heard := Heard(), 0)
+    cluster.until(lambda: heard.outcomes)
+    assert cluster.siblings() == []
+    for line in ("heal", "tick 3000", "settle"):
+        cluster.command(*line.split())
+    assert cluster.shown() == "unseen"
+
+
+@pytest.mark.parametrize(
+    "writes", [("SET k lasting", "brief CONTEXT none PX 100"), ("SET k brief PX 100", "lasting CONTEXT none")]
+)
+def test_a_renewal_does_not_bring_back_an_expired_sibling(cluster, writes):
+    cluster.ask(writes[0])
+    cluster.ask(f"RW.PUT k {writes[1]}")
+    assert len(cluster.siblings()) == 2
+    cluster.command("tick", "200")
+    assert cluster.ask("EXPIRE k 100") == 1 and cluster.siblings() == ["lasting"]
 
 
 def test_the_record_of_a_deletion_is_collected(cluster):
@@ -137,8 +192,10 @@ def test_subscribers_hear_of_no_deletion_if_a_value_stays():
     client("SET k newer")
     client(f"RW.DEL k CONTEXT {context}")
     client(f"RW.DEL k CONTEXT {fields(client('RW.GET k'))['context']}")
+    client("SADD k a")
+    client("RW.DEL k CONTEXT none")
     rest(cluster, 100)
-    assert listener.events() == ["k set", "k set", "k set", "k del"]
+    assert listener.events() == ["k set", "k set", "k del", "k sadd"]
 
 
 @pytest.mark.parametrize("lifetime", ["", "EX 60"])

@@ -4,6 +4,9 @@
 
     a deletion              leaves a member tombstone, as the removal of a member does (core/data/types/or_set.py)
     a value that expires    is marked, and yields to an older sibling that lives longer (core/data/types/counter.py)
+
+A counter or a collection is one value in several versions, and an increment counts only beside its base. So if the context lacks
+a change of such a value, a deletion leaves it whole, and a put is refused.
 """
 
 from __future__ import annotations
@@ -13,12 +16,10 @@ from msgspec import structs
 from ringwise.core.data.causal_context import Context, DotSet
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.versions import Write
-from ringwise.core.data.record import Sibling, head_of
-from ringwise.core.data.types.counter import CONTRIBUTION, YIELDS, is_value
-from ringwise.core.data.types.or_map import HASH, SORTED
+from ringwise.core.data.record import Sibling, dots_in, head_of
+from ringwise.core.data.types.counter import YIELDS
 from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE, tombstone_value
-
-_INCREMENTS = frozenset([CONTRIBUTION, HASH.contribution, SORTED.contribution])
+from ringwise.core.errors import ContextOvertaken
 
 
 def yielding(write: Write) -> Write:
@@ -26,23 +27,35 @@ def yielding(write: Write) -> Write:
     return structs.replace(write, flags=write.flags | YIELDS)
 
 
-def removal(context: Context, record: bytes) -> Write:
-    """Returns the write that deletes what `context` has seen of `record`, and hides nothing else.
-
-    An increment counts only beside the value that it adds to. So nothing is deleted if the context lacks an increment.
+def sparing_unseen(write: Write, context: Context, record: bytes, wall_ms: int) -> Write:
+    """Returns what to write on `record` for a client's put or deletion with `context`. Raises ContextOvertaken if a put would
+    break a counter or a collection, and PageUnreadable.
     """
-    if any(each.content_type in _INCREMENTS for each in _unseen(context, record)):
-        context = Context(stamp=context.stamp)
-    return Write(tombstone_value(versions.living_versions(head_of(record))), MEMBER_TOMBSTONE, context=context)
+    is_whole = _stays_whole(context, record, wall_ms)
+    if not write.tombstone:
+        if is_whole:
+            raise ContextOvertaken
+        return write
+    living = versions.living_versions(head_of(record))
+    if is_whole:
+        earlier = [each for each in living if each.content_type == MEMBER_TOMBSTONE and not each.flags]
+        context = versions.context_with_versions(Context(stamp=context.stamp), earlier)
+    elif survivor(context, record, wall_ms) is None:  # The next counter under the key would inherit an expiry.
+        context = versions.context_with_versions(context, versions.registers(head_of(record)))
+    return Write(tombstone_value(living), MEMBER_TOMBSTONE, context=context)
 
 
 def survivor(context: Context, record: bytes, wall_ms: int) -> Sibling | None:
-    """Returns a string or a counter of `record` that a deletion with `context` leaves, or None if there is none."""
-    later = _unseen(context, record)
-    if any(each.content_type in _INCREMENTS for each in later):
+    """Returns a version of `record` that stays visible after a deletion with `context`, or None if the key ends."""
+    if _stays_whole(context, record, wall_ms):
         return versions.visible_version(head_of(record), wall_ms)
-    return next((each for each in later if is_value(each) and versions.is_live(each, wall_ms)), None)
+    unseen = versions.unseen(versions.values(head_of(record)), DotSet(context))
+    return next((each for each in unseen if versions.is_live(each, wall_ms)), None)
 
 
-def _unseen(context: Context, record: bytes) -> list[Sibling]:
-    return versions.unseen([*versions.living_versions(head_of(record))], DotSet(context))
+def _stays_whole(context: Context, record: bytes, wall_ms: int) -> bool:
+    """Returns whether the key shows a counter or a collection, and has changed since `context` was read."""
+    if not versions.is_overtaken(context, record):
+        return False
+    shown = versions.visible_version(head := head_of(record), wall_ms)
+    return shown is not None and shown.dot not in dots_in(versions.values(head))

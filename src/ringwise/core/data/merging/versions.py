@@ -573,6 +573,19 @@ def values(record: bytes) -> list[Sibling]:
     return [sibling for sibling in living_versions(record) if is_value(sibling)]
 
 
+def expired_siblings(record: bytes, wall_ms: int) -> list[Sibling]:
+    """Returns the values that have expired beside the one that decides what `GET` shows."""
+    living = records.unpack(record).siblings
+    if len(living) < 2 or len(strings := [*filter(is_value, living)]) < 2:
+        return []
+    base = counters.base_of(living)
+    return [
+        each
+        for each in strings
+        if each is not base and not each.tombstone and has_expired(expiry_of(each, living), wall_ms)
+    ]
+
+
 def adds_sibling(before: bytes, after: bytes) -> bool:
     """Returns whether a write from the record `before` to the record `after` has left several concurrent values, and has
     grown the record by more than SIBLING_HEAD_BYTES.

@@ -25,13 +25,15 @@ from ringwise.core.data.collections.collection_sync import SENT_WHOLE_MAX
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.merging import context_writes, versions
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.context_writes import sparing_unseen
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import CHECKSUM, COUNT_AT, FORM_AT, PLAIN
 from ringwise.core.errors import (
     AwaitsCompaction,
     ClockSkewed,
+    ContextOvertaken,
     Failure,
     Flushed,
     Overloaded,
@@ -244,14 +246,14 @@ class WriteCoordinator(NodeProtocol):
         greatest = max(versions.max_stamp(local_record), context.stamp if context is not None else 0)
         if context is not None and bucket.last_wins:  # V6: it replaces versions that its writer has not seen, too
             write = structs.replace(write, context=versions.context_with_record(context, local_record))
-        elif context is not None and write.tombstone and not write.derived:
-            write = context_writes.removal(context, local_record)
         if write.derived:  # V6: its stamp is just above its context, so that writes which came meanwhile are newer
             stamp = 0
         elif stamp <= greatest or stamp <= self.floors.get(slot, 0):
             stamp = self._clock.issue()
         self.batches.avoid_proposed(row_key)
         try:
+            if context is not None and not (bucket.last_wins or write.derived):
+                write = sparing_unseen(write, context, local_record, self._now.wall_ms)
             record = self._dots.write(local_record, write, stamp)
             if len(record) > (limit := self._config.siblings_bytes_max) and versions.adds_sibling(local_record, record):
                 sink.failed(index, SiblingsTooLarge(len(record), limit))
@@ -259,6 +261,9 @@ class WriteCoordinator(NodeProtocol):
             self.batches.add(batch, slot, row_key, local_record, record, sink, index)
         except PageUnreadable as fault:
             self._loader.recover(fault, again, partial(sink.failed, index))
+            return
+        except ContextOvertaken as refusal:
+            sink.failed(index, refusal)
             return
         if blind and batch.need > 1:
             self._note_sets((row_key,), (record,))
