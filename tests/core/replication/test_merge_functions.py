@@ -17,6 +17,7 @@ from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.consistency import QUORUM, STRONG
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import decode
 from ringwise.core.node import Node
@@ -226,10 +227,13 @@ def test_sets_are_not_merged() -> None:
     cluster.stores[0].records[first.bucket.row_key(b"k")]
     first.update(b"s", "set_add", (1000, b"m"), QUORUM, heard, 0)
     cluster.run()
-    siblings(cluster, first, b"s", b"a")
+    row_key = first.bucket.row_key(b"s")
+    concurrent = DotSource(b"absent", b"0000").put(b"", b"a", 1)
+    for store in cluster.stores:
+        store.records[row_key] = versions.merge(store.records[row_key], concurrent)
     first.get(b"s", QUORUM, heard, 1)
     cluster.run()
-    assert heard.outcomes[1][0] == "found" and not calls[0]
+    assert len(versions.siblings(heard.outcomes[1][1], 0)) == 2 and not calls[0]
 
 
 def test_the_default_bucket_can_have_a_function() -> None:

@@ -85,7 +85,7 @@ def test_a_write_adds_no_sibling_beyond_the_limit_but_may_replace_or_delete():
     assert [each.value[:1] for each in versions.values(cluster.stores[0].records.popitem()[1])] == [b"a", b"b"]
     merged = write(b"d" * 30_000, versions.context_of(both))
     assert versions.value_of(merged, 0) == b"d" * 30_000
-    assert len(versions.values(write(b"", Context(), tombstone=True))) == 2
+    assert len(versions.living_versions(write(b"", Context(), tombstone=True))) == 2
 
 
 def test_a_hint_with_a_long_key_counts_as_many():
