@@ -130,9 +130,10 @@ def over_http(cluster, method, query="", headers=(), count=CLIENTS):
         node = cluster.nodes[number % len(cluster.nodes)]
         enter = partial(cluster.due.setdefault(node.id, []).append, lambda: None)
         app = App(Operations(node, enter, asyncio.get_running_loop().create_future), lambda: None, bytes)
-        head = CIMultiDict(headers, **{"Content-Type": "text/plain", "Content-Length": "2"})
+        body = b"%02d" % number if method == "PUT" else b""
+        head = CIMultiDict(headers, **{"Content-Type": "text/plain", "Content-Length": str(len(body))})
         match = app.match(method, f"/api/v1/kv/k{query}", head)
-        match.request.body = b"%02d" % number
+        match.request.body = body
         return await app.answer(match, OF_ADMIN)
 
     async def race():
