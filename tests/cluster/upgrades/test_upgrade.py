@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tarfile
 import time
+from base64 import b64decode
 from contextlib import ExitStack, closing
 from itertools import pairwise, product
 from pathlib import Path
@@ -464,9 +465,16 @@ def test_an_export_of_the_version_before_is_imported(release, tmp_path):
         exported = {read: answer for read, answer in saved.items() if not NOT_EXPORTED.search(read)}
         assert differences(cluster.port, exported) == []
         ringwise("export", tmp_path / "again.jsonl", "--port", cluster.port)
-    assert sorted((tmp_path / "again.jsonl").read_text().splitlines()) == sorted(
-        (tmp_path / "export.jsonl").read_text().splitlines()
-    )
+    assert lines_in(tmp_path / "again.jsonl") == lines_in(tmp_path / "export.jsonl")
+
+
+def lines_in(export):
+    """The lines of an export, whether they have a value as text or as Base64."""
+
+    def as_text(fields):
+        return b64decode(fields["base64"]).decode(errors="surrogateescape") if "base64" in fields else fields
+
+    return sorted(json.dumps(json.loads(line, object_hook=as_text)) for line in export.read_bytes().splitlines())
 
 
 @pytest.fixture(scope="module")
