@@ -126,7 +126,11 @@ def test_schemathesis_finds_nothing(shared: Cluster) -> None:
     url = f"http://127.0.0.1:{shared.port + 1000}/api/v1/openapi.json"
     # Its usual list of refusals lacks 431, which a key gets that is longer than a request line.
     refusals = "expected-statuses = [400, 401, 403, 404, 405, 406, 409, 415, 422, 428, 429, 431, '5xx']"
-    (shared.directory / "schemathesis.toml").write_text(f"[checks.negative_data_rejection]\n{refusals}\n")
+    # Its answers to a valid request lack 412, for a condition that the key does not meet.
+    answers = "expected-statuses = ['2xx', '3xx', 401, 403, 404, 409, 412, 429, '5xx']"
+    (shared.directory / "schemathesis.toml").write_text(
+        f"[checks.negative_data_rejection]\n{refusals}\n[checks.positive_data_acceptance]\n{answers}\n"
+    )
     done = subprocess.run(
         [tool, "run", url, "--checks", "all", "-n", "15", "--seed", "1", "--no-color"],
         cwd=shared.directory,

@@ -68,7 +68,8 @@ def test_a_batch_refuses_a_condition_for_all_its_items(http, header):
 def test_a_write_refuses_a_header_that_it_cannot_obey(http, method, header):
     name, value = header.split(": ")
     answer = http(method, KEY, b"new" if method == "PUT" else None, **{name: value})
-    assert answer.status == 400 and name.lower() in told(answer)["message"].lower()
+    assert answer.status == (412 if name == "If-None-Match" else 400)
+    assert name.lower() in told(answer)["message"].lower()
     assert values(http) == ["old"]
 
 
@@ -100,7 +101,7 @@ def test_a_deletion_obeys_the_context_in_its_body(http):
     ("query", "body"), [("ttl=60", {"ttl": 5}), ("ttl=60", {"ttl": None}), ("flags=1", {"flags": 2})]
 )
 def test_the_query_and_the_body_must_agree(http, query, body):
-    assert http("PUT", f"{KEY}?{query}", {"value": "new", **body}).status == 400
+    assert http("PUT", f"{KEY}?{query}", {"value": "new", **body}).status == 409
     assert values(http) == ["old"]
     assert http("PUT", f"{KEY}?ttl=60&flags=2", {"value": "new", "ttl": 60, "flags": 2}).status == 200
 

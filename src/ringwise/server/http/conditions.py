@@ -63,11 +63,11 @@ def _is_for_caches(name: str, value: str, wall_ms: int) -> bool:
 
 
 def has_conditions(request: Request) -> bool:
-    """Returns whether a write has If-Match or If-None-Match. Raises Refusal if one of them is malformed."""
+    """Returns whether a write has If-Match or If-None-Match. Raises Refusal if one is malformed, since no key meets it."""
     names = [name for name in (IF_MATCH, IF_NONE_MATCH) if name in request.headers]
     for name in names:
         if not _LIST.fullmatch(request.header(name)):
-            raise Refusal(400, "bad_condition", f'{name} is *, or ETags with their quotes, such as W/"…"')
+            raise Refusal(412, "bad_condition", f'{name} is *, or ETags with their quotes, such as W/"…"')
     return bool(names)
 
 

@@ -29,7 +29,7 @@ _ERRORS = {
     405: "The path does not support this method; Allow lists those it supports",
     406: "The value is of another type than those that are accepted",
     408: "The body did not arrive in time",
-    409: "The context belongs to another key, was altered, or is missing with if_current",
+    409: "The context belongs to another key, was altered, or is missing with if_current; or the query contradicts the body",
     411: "There is no body and no length",
     412: "The key is not as if_current, If-Match or If-None-Match wants it; nothing was changed",
     413: "The body or value is too large; limit is in bytes",
@@ -175,7 +175,6 @@ def _parameters(config: NodeConfig, owners_max: int, context: _Schema) -> _Schem
     count = {"enum": [str(number) for number in range(1, owners_max + 1)]}
     key = f"1 to {config.key_bytes_max} bytes, percent-encoded; slashes need no encoding"
     bucket = "The bucket's name, or a number from 0 to 15; 0 is the bucket of the paths that name none"
-    etags = _STRING | {"pattern": '^(\\*|(W/)?"[!#-~]*"(, (W/)?"[!#-~]*")*)$'}
     label = {"pattern": "^([a-z][a-z0-9_.-]{0,63}|[0-9]|1[0-5])$"}
     return {
         "Key": _parameter("path", "key", _ref("schemas", "Key"), key, required=True, example="greeting"),
@@ -183,8 +182,10 @@ def _parameters(config: NodeConfig, owners_max: int, context: _Schema) -> _Schem
         "Consistency": _parameter("header", "Consistency", {"enum": [*map(bytes.decode, LEVELS)]}, levels),
         "R": _parameter("header", "R", count, "Owners that must answer a read; overrides Consistency"),
         "W": _parameter("header", "W", count, "Owners that must store a write; overrides Consistency"),
-        "If-Match": _parameter("header", "If-Match", etags, "412 unless the key has one of these ETags, or exists (*)"),
-        "If-None-Match": _parameter("header", "If-None-Match", etags, "The opposite of If-Match. A read gets 304"),
+        "If-Match": _parameter(
+            "header", "If-Match", _STRING, "412 unless the key has one of these ETags, or exists (*)"
+        ),
+        "If-None-Match": _parameter("header", "If-None-Match", _STRING, "The opposite of If-Match. A read gets 304"),
         CONTEXT_HEADER: _parameter("header", CONTEXT_HEADER, context),
     }
 

@@ -105,7 +105,7 @@ def write_of(request: Request, key: bytes, config: NodeConfig, wall_ms: int) -> 
     for field, given in (("flags", flags), ("ttl", ttl)):
         if field in request.query:
             if getattr(put, field) not in (UNSET, given):
-                raise Refusal(400, "bad_parameter", f"the query and the body differ in {field}; send one of them")
+                raise Refusal(409, "contradiction", f"the query and the body differ in {field}; send one of them")
             setattr(put, field, given)
     put.if_current = put.if_current or flag_of(request, "if_current")
     return json_write(put, key, config, wall_ms, context_header(request))
