@@ -97,7 +97,7 @@ from ringwise.server.commands.admin import backup as backup_commands
 from ringwise.server.commands.keys.serialized import decode_payload
 from ringwise.server.commands.table import TABLE, forwarded_commands
 from ringwise.server.execute.group_step import GroupStep, Task
-from ringwise.server.http import login, parse, values
+from ringwise.server.http import conditions, login, parse, values
 from ringwise.server.http.message import JSON, Refusal, Request
 from ringwise.server.scripting.lua.values import Values
 from ringwise.sim.disk import TornDisk
@@ -1078,7 +1078,7 @@ def http_query() -> Decoder:
 def http_header() -> Decoder:
     def decode(data: bytes) -> object:
         name, _, text = _text(data).partition(": ")
-        return parse.accepts(text, JSON), parse.matches(text, '"a"'), login.credentials_of({name: text})
+        return parse.accepts(text, JSON), conditions.matches(text, '"a"'), login.credentials_of({name: text})
 
     samples = [b"Authorization: Basic YTpi", b"Authorization: Bearer a", b"Accept: */*;q=0.5", b'If-Match: W/"a", "b"']
     return Decoder(samples, decode, (Refusal,))
