@@ -253,7 +253,7 @@ def mapping(reply: list[Any]) -> dict[Any, Any]:
 
 
 def read_reply(reply: list[Any]) -> Reply | None:
-    """Parses the reply to RW.GET, which has the newest sibling first. Returns None if the key does not exist."""
+    """Parses the reply to RW.GET, whose first sibling is the one that GET shows. Returns None if the key does not exist."""
     fields = mapping(reply)
     siblings = tuple(map(_sibling, fields[b"siblings"]))
     if not siblings:

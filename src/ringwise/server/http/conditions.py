@@ -1,4 +1,4 @@
-"""The headers that make a request conditional (RFC 9110, 13). Each is obeyed or refused, and none is ignored."""
+"""The headers that make a request conditional (RFC 9110, 13). Each is obeyed or refused, unless it only concerns caches."""
 
 from __future__ import annotations
 
