@@ -26,7 +26,7 @@ from ringwise.core.data.keys import BUCKET_BYTES, HINTS, is_btree_row, key_of, s
 from ringwise.core.data.record import CHECKSUM_BYTES, with_checksum
 from ringwise.core.local.late_writes import LATE, written_row
 from ringwise.core.local.step_rows import STEPS
-from ringwise.storage.backups.snapshot_writer import SnapshotWriter
+from ringwise.storage.backups.snapshot_writer import SnapshotWriter, await_writer
 from ringwise.storage.engine import Pairs
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import ReadFailed
@@ -110,6 +110,7 @@ def load_notes(directory: Path, node: NodeId) -> list[tuple[FlushNote, Path]]:
         else:
             path.unlink()
     for unused in {*filter(Path.is_dir, directory.glob("*"))}.difference(place for _, place in found):
+        await_writer(unused / SNAPSHOT)
         shutil.rmtree(unused)
     return sorted(found, key=lambda each: each[0].epoch)
 

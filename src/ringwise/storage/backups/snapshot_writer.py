@@ -3,10 +3,14 @@
 To create a RocksDB takes many syncs, during which rocksdict holds the interpreter lock. That would stop a node's event loop.
 
     the node ── on stdin: runs of rows, a stamp to end each flush, None at the end ──▶ this module's `main`
+
+The process outlives a node that is killed, until it has read all of its input. So it holds a lock on the snapshot's directory.
 """
 
 from __future__ import annotations
 
+import fcntl
+import os
 import pickle
 import signal
 import subprocess
@@ -31,6 +35,8 @@ class SnapshotWriter:
     """
 
     def __init__(self, snapshot: Path) -> None:
+        snapshot.mkdir(parents=True)
+        lock = _lock(snapshot)
         # The process inherits the mask. A signal to the whole group is for the node, which then gives the snapshot up.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM, signal.SIGHUP))
         try:
@@ -39,8 +45,10 @@ class SnapshotWriter:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.PIPE,
+                pass_fds=[lock],
             )
         finally:
+            os.close(lock)
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     def add(self, rows: Pairs) -> None:
@@ -77,6 +85,23 @@ class SnapshotWriter:
         if code := self._process.returncode:
             reason = errors.decode(errors="replace").strip().rpartition("\n")[2]
             raise FlushFailed(reason or f"the process that writes the snapshot has ended with status {code}")
+
+
+def await_writer(snapshot: Path) -> None:
+    """Waits until no process writes this snapshot any more. Raises OSError."""
+    if snapshot.is_dir():
+        os.close(_lock(snapshot))
+
+
+def _lock(snapshot: Path) -> int:
+    """Waits for the lock of the directory, and returns the descriptor that holds it."""
+    descriptor = os.open(snapshot, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+    except OSError:
+        os.close(descriptor)
+        raise
+    return descriptor
 
 
 def main(snapshot: Path) -> None:
