@@ -305,7 +305,7 @@ def measure(trial: Trial, behind: Sequence[str], keys: int, players: int, *optio
 def check_speed(trial: Trial, keys: int, players: int, runs: list[str]) -> None:
     rows = []
     for name in runs:
-        behind = releases.check_out(releases.RELEASES[-1], trial.directory / "release") if name == "release" else ()
+        behind = releases.check_out(releases.RELEASES[-1]) if name == "release" else ()
         with trial.part(name) as part:
             figures = measure(part, behind, keys, players, *["--merge"] * (name == "merge"))
         each_us = 1e6 * (figures[1] + figures[2]) / (keys + players)

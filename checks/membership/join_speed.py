@@ -242,7 +242,7 @@ def check(
     buckets: int,
     memtable_mb: int,
 ) -> None:
-    release = releases.check_out(releases.RELEASES[-1], trial.directory / "release")
+    release = releases.check_out(releases.RELEASES[-1])
     options = f"--memtable-mb={memtable_mb}", f"--cache-mb={2 * memtable_mb}"
     rows = []
     for kind, engine in product(data, engines):

@@ -180,7 +180,7 @@ def _ask_until(is_over: Event, port: int) -> list[float]:
 
 
 def compare(trial: Trial, cases: list[str], versions: list[str], keys: int, **options: Any) -> None:
-    release = releases.check_out(releases.RELEASES[-1], trial.directory / "release") if "release" in versions else ()
+    release = releases.check_out(releases.RELEASES[-1]) if "release" in versions else ()
     rows = []
     for name in cases:
         for version in versions:

@@ -560,7 +560,7 @@ def work(release: str) -> None:
         raise BenchmarkError("libfaketime is missing: scripts/debian-packages libfaketime")
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-fixture-")))
-        behind = releases.check_out(release, directory / "source")
+        behind = releases.check_out(release)
         behind += (f"LD_PRELOAD={library}", "FAKETIME=-1000d", "FAKETIME_DONT_FAKE_MONOTONIC=1")
         behind += ("FAKETIME_FORCE_MONOTONIC_FIX=0", "NO_FAKE_STAT=1")
         if since(FOURTH, release):

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import fcntl
 import subprocess
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import redis
@@ -12,6 +14,7 @@ from harness.clients import client_of
 from harness.servers import BenchmarkError
 
 ROOT = Path(__file__).parents[2]
+SOURCES = ROOT / "build" / "releases"
 VERSIONS = {
     "0f4377a": "0.1.0",
     "10cd5ed": "0.2.0",
@@ -75,14 +78,22 @@ def has_history() -> bool:
     return found.returncode == 0
 
 
-def check_out(release: str, directory: Path) -> tuple[str, ...]:
-    """Writes a release there. Returns the words that go before a `ringwise` command to run it."""
+def check_out(release: str) -> tuple[str, ...]:
+    """Returns the words that go before a `ringwise` command to run a release.
+
+    Its source stays in build/releases, so that Python compiles it only once.
+    """
     if not has_history():
         raise BenchmarkError(f"commit {release} is not in this clone; if it is a shallow one: git fetch --unshallow")
-    directory.mkdir()
-    archive = subprocess.run(["git", "archive", release, "src"], cwd=ROOT, capture_output=True, check=True).stdout
-    subprocess.run(["tar", "-x", "-C", str(directory)], input=archive, check=True)
-    return "env", f"PYTHONPATH={directory / 'src'}"
+    source = SOURCES / release
+    SOURCES.mkdir(parents=True, exist_ok=True)
+    with (SOURCES / "lock").open("w") as lock, TemporaryDirectory(dir=SOURCES) as unfinished:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # several workers may need the same release
+        if not source.exists():
+            archive = subprocess.check_output(["git", "archive", release, "src"], cwd=ROOT)
+            subprocess.run(["tar", "-x", "-C", unfinished], input=archive, check=True)
+            Path(unfinished, "src").rename(source)
+    return "env", f"PYTHONPATH={source}"
 
 
 def since(earliest: str, release: str) -> bool:

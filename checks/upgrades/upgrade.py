@@ -347,7 +347,7 @@ def _start_witness(stack: ExitStack, data: Path, earlier: Sequence[str], securit
 def work(given: argparse.Namespace, failures: list[str]) -> None:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-upgrade-")))
-        earlier = releases.check_out(RELEASE, directory / "earlier")
+        earlier = releases.check_out(RELEASE)
         data = directory / "data"
         if given.logs:
             stack.callback(_keep_logs, data, given.logs)

@@ -36,21 +36,26 @@ def spark_ranges(cluster, node=1):
         return sorted((first, last, primary[1]) for first, last, primary, *_ in plain.execute_command("CLUSTER SLOTS"))
 
 
-def spark_keys(ranges):
-    """Returns the keys that spark-redis would read. A partition scans the primaries of its slots, and drops other slots.
+def spark_keys(*maps):
+    """Returns the keys that spark-redis would read with each of these maps.
 
     Each node is scanned only once here, since all partitions would get the same keys from it.
     """
     scanned = {}
-    for port in {port for _, _, port in ranges}:
+    for port in {port for ranges in maps for _, _, port in ranges}:
         with redis.Redis(port=port, decode_responses=True, retry=None) as plain:
-            scanned[port] = set(plain.scan_iter("key:*", count=100))
+            scanned[port] = {key: key_slot(key.encode()) for key in plain.scan_iter("key:*", count=100)}
+    return [keys_of_partitions(ranges, scanned) for ranges in maps]
+
+
+def keys_of_partitions(ranges, scanned):
+    """A partition scans the primaries of its slots, and drops other slots."""
     partitions = min(SPARK_PARTITIONS, len(ranges))
     size, found = len(ranges) // partitions, []
     for number in range(partitions):
         part = ranges[number * size : None if number == partitions - 1 else (number + 1) * size]
         for port in {port for _, _, port in part}:
-            found += [key for key in scanned[port] if part[0][0] <= key_slot(key.encode()) <= part[-1][1]]
+            found += [key for key, slot in scanned[port].items() if part[0][0] <= slot <= part[-1][1]]
     return sorted(found)
 
 
@@ -86,7 +91,7 @@ def test_an_export_and_the_python_client_get_all_keys_from_a_cluster_port(stable
 
 
 def test_spark_redis_reads_each_key_once(stable):
-    assert spark_keys(spark_ranges(stable)) == KEYS
+    assert spark_keys(spark_ranges(stable)) == [KEYS]
 
 
 @pytest.mark.long
@@ -113,8 +118,8 @@ def test_no_key_is_missed_while_the_cluster_changes(libraries, tmp_path):
             ask("use", "v", *KEYS[:100])
             assert is_whole(library, ask) or down, library
         maps.append(spark_ranges(cluster, 3))
-        for ranges in maps[-1:] if down else maps:
-            assert set(spark_keys(ranges)) == set(KEYS)
+        for found in spark_keys(*(maps[-1:] if down else maps)):
+            assert set(found) == set(KEYS)
         for library in libraries if adds_clients else ():
             ask = stack.enter_context(connect(library, cluster.port + 2))
             assert is_whole(library, ask), library
@@ -167,7 +172,7 @@ def test_every_map_finds_all_keys_during_an_upgrade(order, tmp_path):
                 assert sorted(key for each in primaries for key in each.keys("key:*")) == KEYS
 
     with ExitStack() as stack:
-        nodes = servers.serve(stack, tmp_path / "data", behind=check_out(RELEASES[-1], tmp_path / "release"), count=4)
+        nodes = servers.serve(stack, tmp_path / "data", behind=check_out(RELEASES[-1]), count=4)
         with redis.Redis(port=nodes[0].port) as plain:
             plain.mset(dict.fromkeys(KEYS, "v"))
         collect_maps(nodes)

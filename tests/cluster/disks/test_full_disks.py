@@ -240,7 +240,7 @@ def test_a_volume_that_an_earlier_release_has_half_filled_takes_writes_until_it_
     site: Site, engine: str
 ) -> None:
     """Release 0.7.0 has no reserve, and writes SSTables of 32 MiB."""
-    earlier = releases.check_out("ceef6845", site.directory / "earlier")
+    earlier = releases.check_out("ceef6845")
     site.add(disk := site.disk(400), "--memtable-mb", "16", prefix=earlier)
     site.create(engine)
     site.value_bytes = 50_000
@@ -259,7 +259,7 @@ def test_a_volume_that_an_earlier_release_has_half_filled_takes_writes_until_it_
 @pytest.mark.skipif(not releases.has_history(), reason="needs the history of the clone")
 def test_a_log_of_an_earlier_release_that_is_larger_than_the_free_space_is_flushed(site: Site) -> None:
     """This memtable is the default from 16 GiB of memory on. Release 0.7.0 then keeps all data in its log."""
-    earlier = releases.check_out("ceef6845", site.directory / "earlier")
+    earlier = releases.check_out("ceef6845")
     site.add(disk := site.disk(400), "--memtable-mb", "512", prefix=earlier)
     site.create("lsm")
     site.value_bytes = 100_000

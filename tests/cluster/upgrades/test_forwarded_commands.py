@@ -64,7 +64,7 @@ def replies_without_a_pause(client, line, names):
 @pytest.mark.long
 @pytest.mark.skipif(not has_history(), reason="the last release is not in this clone")
 def test_commands_are_forwarded_between_this_version_and_the_last_release(tmp_path):
-    behind = check_out(RELEASES[-1], tmp_path / "release")
+    behind = check_out(RELEASES[-1])
     with ExitStack() as stack:
         old, new = nodes = servers.serve(stack, tmp_path / "data", behind=behind, count=2)
         servers.ask(old.port, "RW.BUCKET", "CREATE", "one", "N", "1")

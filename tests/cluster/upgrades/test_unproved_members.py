@@ -17,8 +17,8 @@ RELEASE = RELEASES[-1]
 
 
 @pytest.fixture(scope="module")
-def old(tmp_path_factory):
-    return check_out(RELEASE, tmp_path_factory.mktemp(RELEASE) / "source")
+def old():
+    return check_out(RELEASE)
 
 
 @pytest.fixture

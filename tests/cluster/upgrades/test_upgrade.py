@@ -478,9 +478,9 @@ def lines_in(export):
 
 
 @pytest.fixture(scope="module")
-def earlier(tmp_path_factory):
-    """Returns the words that run the last two releases. Each copy of a release has to be compiled and imported anew."""
-    return [check_out(release, tmp_path_factory.mktemp(release) / "source") for release in (TOO_OLD, OLDEST_PEER)]
+def earlier():
+    """Returns the words that run the last two releases."""
+    return [check_out(release) for release in (TOO_OLD, OLDEST_PEER)]
 
 
 @pytest.mark.long
