@@ -13,11 +13,12 @@ ROTATION ?= $(shell git rev-parse --short=7 HEAD 2>/dev/null || echo 0)
 INSTALL := $(BIN)/python scripts/install.py
 # Make expands a whole recipe before it runs the first line, so no $(shell) may need the virtual environment.
 CORES   = $(shell getconf _NPROCESSORS_ONLN)
-workers = $(shell n=$$(($(1) * $(CORES) + 1)); echo $$((n < 12 ? n : 12)))
+workers = $(shell n=$$(($(CORES) + $(1))); echo $$((n < 12 ? n : 12)))
 # Tests of real nodes often wait, hence the extra worker.
 WORKERS ?= $(call workers,1)
 # Simulator histories depend on Python's hash seed. `python -m ringwise.sim` uses 0, too.
-PYTEST  = PYTHONHASHSEED=0 $(BIN)/pytest --durations=15 $(if $(LEAVE_OPEN),--leave-open)
+# With huge pages, the tests that compute in pytest's own processes need about a tenth less time.
+PYTEST  = PYTHONHASHSEED=0 PYTHONMALLOC=mimalloc MIMALLOC_ALLOW_LARGE_OS_PAGES=1 $(BIN)/pytest --durations=15 $(if $(LEAVE_OPEN),--leave-open)
 IN_WORKERS = -n $(WORKERS) --dist loadfile --no-loadscope-reorder --max-worker-restart=0
 
 # Python compiles a module when it is first imported, and has to keep the result.
@@ -117,8 +118,8 @@ test-slow:
 	@$(MAKE) --no-print-directory -j1 --keep-going test-together test-alone LEAVE_OPEN=yes; \
 	  code=$$?; $(BIN)/python -m tests.running close together alone && exit $$code
 
-# Many of these tests wait for real nodes, so more of them run side by side.
-test-together: WORKERS = $(call workers,2)
+# Many of these tests wait for real nodes, so more of them run side by side. Still more would only keep idle nodes running for longer.
+test-together: WORKERS = $(call workers,$(CORES))
 test-together: test-bytecode slow-programs
 	$(PYTEST) $(IN_WORKERS) --record together --left-out --rotation $(ROTATION) -m 'not alone'
 

@@ -23,8 +23,8 @@ pytest_plugins = ["tests.running.records", "tests.running.order"]
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
-# Tests make millions of short-lived objects. With Python's 700, the garbage collector takes a tenth of their time.
-gc.set_threshold(20_000)
+# Tests make millions of short-lived objects. With Python's default, the garbage collector takes a tenth of their time.
+gc.set_threshold(200_000)
 
 # How long an example takes depends on what else the machine does.
 settings.register_profile("short", deadline=None, max_examples=40, derandomize=True)
@@ -122,6 +122,12 @@ def limit_examples(item: pytest.Function) -> None:
         own = getattr(holder, attribute, None)
         if isinstance(own, settings) and own.max_examples > limit:
             setattr(holder, attribute, settings(own, max_examples=limit))
+
+
+@pytest.fixture(autouse=True, scope="session")
+def usual_allocator() -> None:
+    """The Makefile gives pytest another allocator. The processes that tests start get the one that users have."""
+    os.environ.pop("PYTHONMALLOC", None)
 
 
 @pytest.fixture(autouse=True, scope="session")
