@@ -21,9 +21,11 @@ class Marks:
     def pytest_collection_finish(self, session):
         self.by_test = {item.nodeid: [mark.name for mark in item.iter_markers()] for item in session.items}
 
-code = pytest.main(["--collect-only", "-qq", *sys.argv[1:]], [marks := Marks()])
-print(json.dumps(marks.by_test))
-sys.exit(code)
+runs = []
+for options in json.loads(sys.argv[1]):
+    assert not pytest.main(["--collect-only", "-qq", *options], [marks := Marks()])
+    runs.append(marks.by_test)
+print(json.dumps(runs))
 """
 
 
@@ -48,9 +50,10 @@ def functions(tests):
     return {test.partition("[")[0] for test in tests}
 
 
-def collect(*options):
-    """Returns the marks of each test that pytest would run."""
-    return json.loads(subprocess.check_output([sys.executable, "-c", COLLECT, *options], cwd=ROOT).splitlines()[-1])
+def collect(*runs):
+    """Returns the marks of each test that pytest would run, for each list of options. One process imports the tests for all."""
+    output = subprocess.check_output([sys.executable, "-c", COLLECT, json.dumps(runs)], cwd=ROOT)
+    return json.loads(output.splitlines()[-1])
 
 
 @pytest.mark.long
@@ -58,9 +61,9 @@ def test_ci_runs_every_test_function_and_each_test_of_real_processes_once():
     targets = re.findall(r"^phase make (test\S*)", (ROOT / ".ci/run").read_text(), re.MULTILINE)
     recipes = subprocess.check_output(["make", "--dry-run", *targets], cwd=ROOT, text=True)
     runs = re.findall(r"/pytest .*--record \w+(.*)", recipes)
-    in_ci = [test for options in runs for test in collect(*shlex.split(options))]
+    marks, *phases = collect(["--long"], *map(shlex.split, runs))
+    in_ci = [test for phase in phases for test in phase]
     assert len(in_ci) == len(set(in_ci))
-    marks = collect("--long")
     assert not functions(marks) - functions(in_ci)
     assert not {test for test in marks if {"cluster", "found_a_bug"} & {*marks[test]}} - set(in_ci)
     listed_as_long = {f"{file}::{name}" for file in LONG for name in LONG[file]}

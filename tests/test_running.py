@@ -107,13 +107,14 @@ def test_a_record_drops_a_line_that_was_cut_off(tmp_path):
 
 
 @pytest.fixture
-def run(tmp_path):
+def run(tmp_path, tmp_path_factory):
     """Runs a suite of three tests, whose first run was killed in the third. Returns the exit code and the output."""
+    temporary = tmp_path_factory.mktemp("inner")  # In the usual place, pytest would delete gigabytes of earlier runs.
 
     def run(*options, **variables):
         plugins = ["-pxdist.plugin", "-ptests.running.records", "-ptests.running.order"]
         words = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", *plugins, "--record", "run", *options]
-        variables |= {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT)}
+        variables |= {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), "TMPDIR": str(temporary)}
         done = subprocess.run(words, cwd=tmp_path, env=variables, capture_output=True, text=True)
         return done.returncode, done.stdout + done.stderr
 

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from http.client import HTTPConnection
-from itertools import count, product
+from itertools import batched, chain, count, product
 from pathlib import Path
 from typing import NamedTuple
 
@@ -178,7 +178,8 @@ class Run:
         send(self.victim, "linearizable", [("SET", key, value_of(key, "new")) for key in self.registers])
         self.expected |= {key: value_of(key, "new") for key in (*keys[0::4], *self.registers)}
         self.expected |= dict.fromkeys(keys[1::4])
-        send(self.victim, level, [("HSET", HASH, *each) for each in self.fields.items()])
+        batches = batched(self.fields.items(), 100, strict=False)
+        send(self.victim, level, [("HSET", HASH, *chain(*some)) for some in batches])
         self.step(1)
         call(self.victim.port, "SAVE")
 

@@ -33,12 +33,12 @@ def until(condition: Callable[[], bool], what: str, patience_s: float = PATIENCE
 
 def run_program(name: str, figures: Path, *options: str) -> tuple[Any, str]:
     """Runs `python -m NAME`, which has to end well. Returns the figures that it has written, and what it has printed."""
+    # `timeout` sends SIGTERM, so a program that hangs still stops its nodes.
     done = subprocess.run(
-        [sys.executable, "-m", name, *options, "--json", str(figures)],
+        ["timeout", "280", sys.executable, "-m", name, *options, "--json", str(figures)],
         cwd=HERE.parents[1],
         capture_output=True,
         text=True,
-        timeout=280,
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
