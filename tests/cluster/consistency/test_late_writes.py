@@ -169,7 +169,7 @@ def test_no_write_waits_behind_one_whose_owner_was_killed(cluster):
 def test_a_client_that_closes_at_once_loses_nothing(cluster, count, ending):
     """A reply that meets a closed socket ends a long pipeline, so such a pipeline avoids that."""
     name = f"{count}{ending[-1]}"
-    lines = [("INCR", name) if at % 10 == 0 else ("SET", f"{name}{at}", "v") for at in range(count)]
+    lines = [("INCR", name) if at % 100 == 0 else ("SET", f"{name}{at}", "v") for at in range(count)]
     lines = [("CLIENT", "REPLY", "OFF")] * (ending == "close without replies") + lines
     with connect(cluster, 1) as connection, cluster.client(2) as client:
         connection.sendall(b"".join(request(*line) for line in lines))
@@ -178,7 +178,7 @@ def test_a_client_that_closes_at_once_loses_nothing(cluster, count, ending):
         else:
             connection.close()
         keys = [line[1] for line in lines if line[0] == "SET"] or [name]
-        until(lambda: client.get(name) == str(len(range(0, count, 10))) and client.exists(keys[-1]), "the last writes")
+        until(lambda: client.get(name) == str(len(range(0, count, 100))) and client.exists(keys[-1]), "the last writes")
         until(lambda: client.exists(*keys) == len(keys), "all writes")
 
 
