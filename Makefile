@@ -17,7 +17,7 @@ workers = $(shell n=$$(($(CORES) + $(1))); echo $$((n < 12 ? n : 12)))
 # Tests of real nodes often wait, hence the extra worker.
 WORKERS ?= $(call workers,1)
 # Simulator histories depend on Python's hash seed. `python -m ringwise.sim` uses 0, too.
-# With huge pages, the tests that compute in pytest's own processes need about a tenth less time.
+# This allocator uses huge pages, which speeds up the tests that compute in pytest's own processes.
 PYTEST  = PYTHONHASHSEED=0 PYTHONMALLOC=mimalloc MIMALLOC_ALLOW_LARGE_OS_PAGES=1 $(BIN)/pytest --durations=15 $(if $(LEAVE_OPEN),--leave-open)
 IN_WORKERS = -n $(WORKERS) --dist loadfile --no-loadscope-reorder --max-worker-restart=0
 
@@ -118,7 +118,7 @@ test-slow:
 	@$(MAKE) --no-print-directory -j1 --keep-going test-together test-alone LEAVE_OPEN=yes; \
 	  code=$$?; $(BIN)/python -m tests.running close together alone && exit $$code
 
-# Many of these tests wait for real nodes, so more of them run side by side. Still more would only keep idle nodes running for longer.
+# Many of these tests wait for real nodes, so each core gets two workers. More would only keep idle nodes running for longer.
 test-together: WORKERS = $(call workers,$(CORES))
 test-together: test-bytecode slow-programs
 	$(PYTEST) $(IN_WORKERS) --record together --left-out --rotation $(ROTATION) -m 'not alone'
@@ -268,4 +268,4 @@ mutants: $(VENV)/.test
 	nice -n 15 $(BIN)/python -m checks.mutation.mutants
 
 clean:
-	rm -rf $(VENV) $(SITE_TOOLS) build/site .mutants .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) $(SITE_TOOLS) build/site build/releases .mutants .mypy_cache .ruff_cache .pytest_cache .hypothesis

@@ -99,7 +99,8 @@ def load_notes(directory: Path, node: NodeId) -> list[tuple[FlushNote, Path]]:
     subdirectories.
 
     Returns each note with the directory that has it, oldest first. The function deletes damaged notes and the notes of other
-    nodes. It also deletes subdirectories without a note, which a crash has left. Raises OSError.
+    nodes. It also deletes subdirectories without a note, which a crash has left, once their writers have ended.
+    Raises OSError.
     """
     found = []
     for path in [*directory.glob(f"*{_NOTE}"), *directory.glob(f"*/*{_NOTE}")]:
