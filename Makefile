@@ -16,7 +16,7 @@ CORES   = $(shell getconf _NPROCESSORS_ONLN)
 workers = $(shell n=$$(($(CORES) + $(1))); echo $$((n < 12 ? n : 12)))
 # Tests of real nodes often wait, hence the extra worker.
 WORKERS ?= $(call workers,1)
-# Simulator histories depend on Python's hash seed. `python -m ringwise.sim` uses 0, too.
+# Simulator histories depend on Python's hash seed. `python -m sim` uses 0, too.
 # This allocator uses huge pages, which speeds up the tests that compute in pytest's own processes.
 PYTEST  = PYTHONHASHSEED=0 PYTHONMALLOC=mimalloc MIMALLOC_ALLOW_LARGE_OS_PAGES=1 $(BIN)/pytest --durations=15 $(if $(LEAVE_OPEN),--leave-open)
 IN_WORKERS = -n $(WORKERS) --dist loadfile --no-loadscope-reorder --max-worker-restart=0
@@ -236,7 +236,7 @@ container-check: $(VENV)/.test
 	$(BIN)/python -m checks.deploy.containers
 
 sim: setup
-	$(BIN)/python -m ringwise.sim --seeds $(SEEDS) $(if $(RESUME),--resume $(RESUME))
+	$(BIN)/python -m sim --seeds $(SEEDS) $(if $(RESUME),--resume $(RESUME))
 
 docs: setup
 	$(BIN)/python -m scripts.generate_reference

@@ -13,17 +13,18 @@ import random
 import time
 from collections.abc import Callable, Sequence
 
+from sim.disk import TornDisk
+from sim.engine import Medium, ModelEngine
+from sim.link import MemoryLink
+from sim.lockstep import LockstepCluster
+from sim.nodes import document_of
+
 from ringwise.core.cluster.document import Member
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.peers.messages import Gossip, decode
-from ringwise.sim.disk import TornDisk
-from ringwise.sim.engine import Medium, ModelEngine
-from ringwise.sim.link import MemoryLink
-from ringwise.sim.lockstep import LockstepCluster
-from ringwise.sim.nodes import document_of
 from ringwise.storage.store import Store, StoreConfig
 
 BUCKET = BucketIncarnation(0, 1)

@@ -23,6 +23,7 @@ from random import Random
 from tempfile import TemporaryDirectory, mkdtemp
 
 import hiredis
+from sim.nodes import document_of
 
 from bench.cost_cluster import Cluster, stop_clocks
 from bench.cost_rows import ROWS, Request, Row
@@ -30,7 +31,6 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.cluster.users import with_users
 from ringwise.core.node import Node
 from ringwise.server.access.rights import rights_of
-from ringwise.sim.nodes import document_of
 
 WARM_UP, ROUNDS = 10, 15  # turns of the node that the clients are connected to
 CLIENTS = 16  # whose requests share a turn

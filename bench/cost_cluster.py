@@ -17,6 +17,10 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+from sim.engine import Medium, ModelEngine
+from sim.link import MemoryLink
+from sim.lockstep import LockstepCluster
+
 from ringwise.core.cluster.document import Document, Member
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.node import Node
@@ -28,9 +32,6 @@ from ringwise.server.commands.table import TABLE
 from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.session import Session
 from ringwise.server.scripting.lua import interpreter, ticker
-from ringwise.sim.engine import Medium, ModelEngine
-from ringwise.sim.link import MemoryLink
-from ringwise.sim.lockstep import LockstepCluster
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines import lsm, page_cache
 from ringwise.storage.engines.engines import Engines

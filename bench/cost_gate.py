@@ -33,7 +33,7 @@ PERCENT_MAX = 5
 # The files of the benchmark. They replace those of the release.
 BENCHMARK = (
     *(f"bench/{name}.py" for name in ("cost", "cost_rows", "cost_cluster")),
-    *(f"src/ringwise/sim/{name}.py" for name in ("nodes", "link", "lockstep")),
+    *(f"sim/{name}.py" for name in ("nodes", "link", "lockstep", "engine")),
 )
 PROGRAM = "import gc, sys; gc.disable(); from bench.cost import count_rows; count_rows(*sys.argv[1:])"
 CACHEGRIND = "valgrind", "--quiet", "--tool=cachegrind", "--cache-sim=no"
@@ -111,7 +111,8 @@ def check_out(release: str, root: Path) -> Path:
     archive = subprocess.run(["git", "archive", release, "src"], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         raise SystemExit(f"Commit {release} is not in this clone. If it is a shallow one: git fetch --unshallow")
-    (root / "bench").mkdir(parents=True)
+    for folder in ("bench", "sim"):
+        (root / folder).mkdir(parents=True)
     subprocess.run(["tar", "-x", "-C", root], input=archive.stdout, check=True)
     for file in BENCHMARK:
         shutil.copy(ROOT / file, root / file)

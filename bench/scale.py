@@ -10,12 +10,13 @@ import argparse
 import time
 from collections.abc import Callable, Iterator
 
+from sim.gossip import detect
+
 from bench.spread import cluster
 from ringwise.core.cluster.document import Document, NodeId
 from ringwise.core.cluster.document_changes import first_document, form, join, plan_owners, with_planned_table
 from ringwise.core.cluster.slot_moves import end_copying, end_moves, plan_moves, start_copying
 from ringwise.core.gossip.presets import PRESETS
-from ringwise.sim.gossip import detect
 
 COLUMNS = (
     "nodes",

@@ -19,12 +19,12 @@ from unittest.mock import patch
 
 from harness import report
 from harness.servers import BenchmarkError
+from sim.nodes import document_of
 
 from bench.cost_cluster import Cluster
 from bench.cost_rows import encoded
 from ringwise.core.cluster.ring import slot_of
 from ringwise.runtime.memory import tune_garbage_collector
-from ringwise.sim.nodes import document_of
 
 SIZES = 3, 6, 12, 30
 CLIENTS, KEYS = 64, 300  # of each node

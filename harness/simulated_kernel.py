@@ -9,9 +9,10 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from sim.disk import TornDisk, TornFile
+from sim.worker import VirtualWorker
+
 from ringwise.runtime.kernel_sync import _CALLS, KernelSync
-from ringwise.sim.disk import TornDisk, TornFile
-from ringwise.sim.worker import VirtualWorker
 from ringwise.storage.disk import OsFile, SyncTimes
 
 _IOCB = struct.Struct("<QIIHhIQQqQII")

@@ -69,7 +69,9 @@ def test_the_index_of_the_protocol_lists_every_page_and_rule() -> None:
 
 
 def test_the_code_names_only_pages_that_are_there() -> None:
-    for file in (file for folder in ("src", "bench", "checks", "examples") for file in (ROOT / folder).rglob("*.py")):
+    for file in (
+        file for folder in ("src", "sim", "bench", "checks", "examples") for file in (ROOT / folder).rglob("*.py")
+    ):
         for page in re.findall(r"\bdocs/[\w/-]+\.md", file.read_text()):
             assert (ROOT / page).exists(), f"{file}: {page}"
 

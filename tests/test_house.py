@@ -20,7 +20,6 @@ ALLOWED = {
     "storage": {"storage", "core"},
     "client": {"client"},
     "admin": {"admin", "client", "runtime", "storage", "core", "wire"},
-    "sim": {"sim", "server", "storage", "core", "wire"},
     "runtime": {"runtime", "server", "storage", "core", "wire"},
 }
 
@@ -202,7 +201,7 @@ def test_two_exceptions_steer_and_all_others_are_errors() -> None:
     """A private exception could only steer. The simulator's `Crash` is the end of a process."""
     texts = [file.read_text() for file in SOURCE.rglob("*.py")]
     uncaught = {name for text in texts for name in re.findall(r"(?m)^class (\w+)\(BaseException\)", text)}
-    assert uncaught == {"Cancelled", "Interrupted", "PageCold", "Crash"}
+    assert uncaught == {"Cancelled", "Interrupted", "PageCold"}
     assert not [name for text in texts for name in re.findall(r"(?m)^class (_\w+)\(Exception\)", text)]
 
 
@@ -260,7 +259,7 @@ def test_the_folders_of_tests_mirror_the_packages() -> None:
     folders = {str(file.parent.relative_to(ROOT / "tests")) for file in (ROOT / "tests").rglob("test_*.py")}
     packages = {str(file.parent.relative_to(SOURCE)) for file in SOURCE.rglob("__init__.py")}
     cluster_groups = {folder for folder in folders if re.fullmatch(r"cluster/\w+", folder)}
-    assert folders - packages - cluster_groups <= {"cluster", "bench", "checks", "harness", "scripts"}
+    assert folders - packages - cluster_groups <= {"cluster", "bench", "checks", "harness", "scripts", "sim"}
     assert {folder.split("/")[0] for folder in folders} >= {package.split("/")[0] for package in packages}
     assert folders >= {f"core/{package}" for package in CORE}
 

@@ -27,16 +27,16 @@ from functools import reduce
 from operator import xor
 
 from harness.simulated_kernel import DiskWithDescriptors, SimulatedKernel
+from sim.disk import Crash, PowerFailure
+from sim.engine import Medium, ModelEngine
+from sim.scheduler import Scheduler
+from sim.worker import VirtualWorker
 
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of
 from ringwise.core.data.keys import BUCKET_BYTES, BucketIncarnation, storage_key
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.repair.merkle_tree import term
-from ringwise.sim.disk import Crash, PowerFailure
-from ringwise.sim.engine import Medium, ModelEngine
-from ringwise.sim.scheduler import Scheduler
-from ringwise.sim.worker import VirtualWorker
 from ringwise.storage.errors import StorageError
 from ringwise.storage.identity import open_identity
 from ringwise.storage.log.commitlog import SyncMode, segments_of

@@ -24,6 +24,8 @@ import msgspec
 import zstandard
 from harness.registers import logged_change
 from msgspec import inspect
+from sim.disk import TornDisk
+from sim.engine import Medium, ModelEngine
 from xxhash import xxh3_64_digest, xxh32_digest, xxh32_intdigest
 
 from checks.fuzzing import rdb_samples
@@ -100,8 +102,6 @@ from ringwise.server.execute.group_step import GroupStep, Task
 from ringwise.server.http import conditions, login, parse, values
 from ringwise.server.http.message import JSON, Refusal, Request
 from ringwise.server.scripting.lua.values import Values
-from ringwise.sim.disk import TornDisk
-from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage import identity
 from ringwise.storage.backups import backup, flushed
 from ringwise.storage.backups.catalog import State

@@ -35,9 +35,9 @@ from types import CodeType, FrameType, FunctionType
 from typing import Any, TypeAlias
 
 import pytest
+from sim.notes import add_note, read_notes
 
 from checks.mutation.mutations import Mutant, mutants_of
-from ringwise.sim.notes import add_note, read_notes
 
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src" / "ringwise"
@@ -354,8 +354,8 @@ class Trials:
         return SURVIVED
 
     def _simulate(self, file: str, mutant: Mutant, seed: int) -> int:
-        from ringwise.sim.mixed import run_races
-        from ringwise.sim.simulator import run
+        from sim.mixed import run_races
+        from sim.simulator import run
 
         Children.limit(HISTORY_S_MAX)
         self._replace(file, mutant)

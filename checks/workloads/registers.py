@@ -14,9 +14,8 @@ from itertools import count
 import redis
 from harness.clients import client_of
 from harness.ledger import UNCONNECTED, code_of
-
-from ringwise.sim.checks.linearizability import Call, Command, Register, Reply, check
-from ringwise.sim.history import Outcome
+from sim.checks.linearizability import Call, Command, Register, Reply, check
+from sim.history import Outcome
 
 KEYS = 8
 CLIENTS_FOR_EACH_NODE = 2

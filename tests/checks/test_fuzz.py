@@ -52,7 +52,7 @@ def test_a_decoder_gives_a_value_or_a_stated_error(name: str, request: pytest.Fi
 
 def test_every_module_that_decodes_is_in_the_table() -> None:
     decoding = {str(file.relative_to(SOURCE)) for file in SOURCE.rglob("*.py") if DECODES.search(file.read_text())}
-    assert {name for name in decoding if not name.startswith("sim/")} - MODULES == NOT_FUZZED.keys()
+    assert decoding - MODULES == NOT_FUZZED.keys()
 
 
 def test_a_crash_behind_a_checksum_is_found(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,11 +1,10 @@
 """Clusters in this process whose members have racks."""
 
 from msgspec import structs
+from sim.nodes import member_of
 from tests.cli.in_process import Site
 from tests.core.cluster.hosts import formed_of
 from tests.core.replacing import FAST, write
-
-from ringwise.sim.nodes import member_of
 
 
 def member_in(number, place):

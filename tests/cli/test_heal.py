@@ -4,11 +4,11 @@ import json
 
 import pytest
 from click.testing import CliRunner
+from sim.small_ring import small_ring
 from tests.cli.racks import site_in
 
 from ringwise.cli import cli
 from ringwise.core.errors import Overloaded
-from ringwise.sim.small_ring import small_ring
 
 
 @pytest.fixture(autouse=True)

@@ -4,13 +4,13 @@ import json
 
 import pytest
 from msgspec import structs
+from sim.nodes import member_of
 from tests.cli.in_process import Site
 from tests.core.cluster.hosts import on_hosts
 from tests.core.outages import isolate, rejoin
 from tests.core.replacing import FAST, LIVE, write
 
 from ringwise.core.cluster.ring import slot_of
-from ringwise.sim.nodes import member_of
 
 KEYS = 60
 

@@ -3,13 +3,13 @@
 import random
 
 import pytest
+from sim.nodes import document_of
+from sim.small_ring import small_ring
 from tests.cli.in_process import Site
 from tests.cli.operated import CHANGE, Operated
 from tests.core.replacing import FAST
 
 from ringwise.cli import cli
-from ringwise.sim.nodes import document_of
-from ringwise.sim.small_ring import small_ring
 
 LAYOUTS = [
     ("a b c", 3),

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 from msgspec import structs
+from sim.small_ring import small_ring
 from tests.cli.racks import in_racks, member_in, site_in
 from tests.core.growing import settle
 from tests.core.outages import rejoin
@@ -12,7 +13,6 @@ from tests.core.replacing import FAST
 
 from ringwise.cli import cli
 from ringwise.core.cluster.racks import critical_racks
-from ringwise.sim.small_ring import small_ring
 
 
 @pytest.fixture(autouse=True)

@@ -2,10 +2,10 @@
 
 from types import SimpleNamespace
 
+from sim.small_ring import small_ring
 from tests.sim.day import Day
 
 from ringwise.cli.status import _dead_records
-from ringwise.sim.small_ring import small_ring
 
 
 def member_of(info):

@@ -7,6 +7,9 @@ from functools import cache, partial
 from itertools import filterfalse, islice
 from types import SimpleNamespace
 
+from sim.lockstep import LockstepCluster
+from sim.nodes import document_of
+
 from ringwise.core.budget import Budget
 from ringwise.core.cluster.document import BucketRules, Changes, Member
 from ringwise.core.cluster.document_changes import ChangeRefused
@@ -34,8 +37,6 @@ from ringwise.core.local import counts
 from ringwise.core.local.interface import Backlog, DigestsCallback, Ingested, LogFailed, NamesCallback, RowsUnreadable
 from ringwise.core.repair.merkle_tree import MerkleTree
 from ringwise.core.sink import Sink
-from ringwise.sim.lockstep import LockstepCluster
-from ringwise.sim.nodes import document_of
 from ringwise.storage.bulk.sums import check_keys, may_pass_the_log
 from ringwise.storage.walks.part_hashes import PartHashes
 from ringwise.storage.walks.record_page import RecordPage

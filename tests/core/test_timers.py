@@ -4,6 +4,7 @@ import sys
 from math import inf
 
 import pytest
+from sim.forgotten_timers import forgotten_timers
 from tests.core.nodes import Heard
 from tests.core.transcript import Scene
 from tests.server.racing import Client
@@ -13,7 +14,6 @@ from ringwise.core.consistency import QUORUM
 from ringwise.core.timers import SOON, Deadlines, Signal, Timers
 from ringwise.core.turn_clock import TurnClock
 from ringwise.server.connection.clients import Clients
-from ringwise.sim.forgotten_timers import forgotten_timers
 
 
 def run_at(timers, now_ms):

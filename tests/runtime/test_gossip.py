@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 import msgspec
 import pytest
 import uvloop
+from sim.nodes import build_node
 from tests.core.nodes import DictStore
 from tests.runtime.helpers import IdleNode, free_ports, until
 
@@ -26,7 +27,6 @@ from ringwise.runtime.gossip import GossipSocket
 from ringwise.runtime.peers import Peers
 from ringwise.runtime.resolver import Resolver
 from ringwise.runtime.turn import Turn
-from ringwise.sim.nodes import build_node
 
 HOST = "127.0.0.1"
 

@@ -9,12 +9,12 @@ from contextlib import closing
 from math import inf
 
 import pytest
+from sim.engine import Medium, ModelEngine
 from tests.storage.fakes import ManualWorker
 
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.runtime import kernel_sync
 from ringwise.runtime.kernel_sync import KernelSync
-from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.store import Store, StoreConfig
 

@@ -5,12 +5,12 @@ from functools import partial
 from threading import Barrier
 
 import pytest
+from sim.engine import Medium, ModelEngine
 from tests.storage.fakes import ManualWorker, MemoryDisk
 
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.local.interface import READS_AT_ONCE
 from ringwise.runtime.worker import ThreadWorker
-from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.store import Store
 
 

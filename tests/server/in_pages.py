@@ -1,10 +1,10 @@
 """A few hundred members stand for millions."""
 
 import pytest
+from sim.small_trees import small_trees
 
 from ringwise.core.data.collections import collection_sync, reconciliation, tree
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
-from ringwise.sim.small_trees import small_trees
 
 COUNT = 150
 

@@ -3,12 +3,11 @@
 from contextlib import closing, contextmanager
 from urllib.parse import quote
 
+from sim.small_trees import small_trees
 from tests.server.differential import RealRedis
 from tests.server.key_events import Listener, rest
 from tests.server.racing import encoded, parsed
 from tests.server.terminals import SharedCluster
-
-from ringwise.sim.small_trees import small_trees
 
 KINDS = "spread", "tagged", "grouped"
 FORMS = "alone", "pipeline", "multi", "watch", "script"

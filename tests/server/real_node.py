@@ -32,7 +32,7 @@ def at_the_present_time(is_real, delay=False):
     """
     wall_ms = time.time_ns() // 1_000_000
     if is_real:
-        with patch("ringwise.sim.lockstep.EPOCH_MS", wall_ms):  # A running node would not follow such a jump.
+        with patch("sim.lockstep.EPOCH_MS", wall_ms):  # A running node would not follow such a jump.
             return RealConnection()
     node = FakeNode(delay=delay, ordered=True)
     node.now.wall_ms = wall_ms

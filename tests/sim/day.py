@@ -4,13 +4,13 @@ import random
 from functools import partial
 
 import hiredis
+from sim.checks.members import unsettled
+from sim.scenario import Scenario
+from sim.simulator import Simulation
+from sim.workload import encode_command
 
 from ringwise.core.cluster.document import Document
 from ringwise.core.errors import Busy
-from ringwise.sim.checks.members import unsettled
-from ringwise.sim.scenario import Scenario
-from ringwise.sim.simulator import Simulation
-from ringwise.sim.workload import encode_command
 
 KEYS = [f"k{number}" for number in range(40)]
 

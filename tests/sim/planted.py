@@ -7,14 +7,14 @@ from dataclasses import replace
 from typing import TypeAlias
 
 import pytest
+from sim.scenario import Scenario
+from sim.simulator import Report, run
+from sim.small_ring import small_ring
 from tests.running.seeds import find_seed
 
 from ringwise.core.operations.table import OPERATIONS
 from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.server.execute.key_step import KeyView
-from ringwise.sim.scenario import Scenario
-from ringwise.sim.simulator import Report, run
-from ringwise.sim.small_ring import small_ring
 
 Patch: TypeAlias = pytest.MonkeyPatch
 # The fault, its scenario, and the checks that may find it.

@@ -1,8 +1,8 @@
 """Workloads and failures under which planted faults show."""
 
-from ringwise.sim.network import Quality
-from ringwise.sim.scenario import Scenario
-from ringwise.sim.workload import Mix
+from sim.network import Quality
+from sim.scenario import Scenario
+from sim.workload import Mix
 
 KILLS = Scenario(faults=("crash", "crash all", "crash all after a reply", "crash while writing", "break", "partition"))
 WRITES = Mix(kinds=(("set", 3), ("inspect", 1)), levels=(("one", 1), ("quorum", 1)), stampede=0.5, keys=10)

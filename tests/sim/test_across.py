@@ -1,12 +1,12 @@
 """Histories of steps across groups pass, and find a step that is not whole when a rule of R17 is taken out."""
 
 import pytest
+from sim.mixed import run_across, run_races
 from tests.running.seeds import find_seed
 from tests.sim.planted import violates
 
 from ringwise.core.transactions import coordinator, recovery
 from ringwise.server.execute.shapes import PlanFunction
-from ringwise.sim.mixed import run_across, run_races
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.long) for each in range(2, 10))])

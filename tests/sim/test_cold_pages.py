@@ -1,12 +1,12 @@
 """B4: the pages of a collection are on a slow disk."""
 
 import pytest
+from sim.small_ring import small_ring
+from sim.small_trees import small_trees
+from sim.worker import VirtualWorker
 from tests.sim.day import Caller, Day
 
 from ringwise.core.data.collections import collection_changes, deltas
-from ringwise.sim.small_ring import small_ring
-from ringwise.sim.small_trees import small_trees
-from ringwise.sim.worker import VirtualWorker
 from ringwise.storage.pages.reader import PageReader
 
 FIELDS, ADDED = 150, 5

@@ -7,6 +7,8 @@ from dataclasses import replace
 
 import pytest
 from msgspec import structs
+from sim.scenario import LONG_TURN_MS, Scenario
+from sim.simulator import is_indexed
 from tests.sim.planted import SEEDS_MAX, Fault, Patch, expect_caught, planting_test, replace_operation, run_short
 from tests.sim.scenarios import ADDING, ADDING_MEMBERS, FIELDS, KILLS, NETWORK, SCORED
 
@@ -16,8 +18,6 @@ from ringwise.core.data.collections.deltas import Revisions
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Dot
 from ringwise.core.operations.sets import set_add
-from ringwise.sim.scenario import LONG_TURN_MS, Scenario
-from ringwise.sim.simulator import is_indexed
 from ringwise.storage.log.replay import Replay
 
 INDEXED = [seed for seed in range(SEEDS_MAX) if is_indexed(seed)]

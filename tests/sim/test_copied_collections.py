@@ -1,13 +1,13 @@
 """R5, T4: a node that lacks a collection of moderate size gets its pages as they are, and logs them."""
 
 import pytest
+from sim.small_ring import small_ring
+from sim.small_trees import small_trees
 from tests.sim.day import Day
 
 from ringwise.core.data.collections import collection_sync, reconciliation
 from ringwise.core.data.keys import is_page
 from ringwise.core.repair import range_sync
-from ringwise.sim.small_ring import small_ring
-from ringwise.sim.small_trees import small_trees
 
 NUMBERS = " ".join(map(str, range(40)))
 WRITES = [f"{command} {NUMBERS}" for command in ("HSET h", "SADD s", "ZADD z", "RPUSH l")]

@@ -4,15 +4,15 @@ import random
 from dataclasses import replace
 
 import pytest
+from sim.copies import KINDS, run_copies
+from sim.mixed_workload import send_anywhere
+from sim.scenario import Scenario
+from sim.simulator import Simulation
+from sim.small_ring import small_ring
 from tests.running.seeds import find_seed
 from tests.sim.planted import violates
 
 from ringwise.core.peers.copy_guard import CopyGuard
-from ringwise.sim.copies import KINDS, run_copies
-from ringwise.sim.mixed_workload import send_anywhere
-from ringwise.sim.scenario import Scenario
-from ringwise.sim.simulator import Simulation
-from ringwise.sim.small_ring import small_ring
 from ringwise.storage import disk_mark_file
 
 

@@ -1,13 +1,13 @@
 """A change of the members survives a power failure at any durable step of any machine (T4)."""
 
 import pytest
+from sim.crash_points import CHANGES, CrashPoint, crash_points, run_point
+from sim.small_ring import small_ring
 from tests.sim.planted import Patch
 
-from ringwise.sim.crash_points import CHANGES, CrashPoint, crash_points, run_point
-from ringwise.sim.small_ring import small_ring
 from ringwise.storage.store import Store
 
-EVERY = 61  # `python -m ringwise.sim --crash-points` runs all
+EVERY = 61  # `python -m sim --crash-points` runs all
 EVERY_OF_REGROUP = 499  # eight machines have many steps
 
 

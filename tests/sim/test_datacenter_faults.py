@@ -6,6 +6,9 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
+from sim.scenario import Scenario
+from sim.simulator import run
+from sim.workload import Mix
 from tests.sim.planted import Fault, Patch, expect_caught, planting_test
 
 from ringwise.core.cluster.quorum import Replicas
@@ -14,9 +17,6 @@ from ringwise.core.peers.messages import RelayReply, RelayWrite, WriteReply, enc
 from ringwise.core.replication.forwarding import Forwarding
 from ringwise.core.replication.writes.quorum import WriteQuorum
 from ringwise.core.replication.writes.relay import Relay
-from ringwise.sim.scenario import Scenario
-from ringwise.sim.simulator import run
-from ringwise.sim.workload import Mix
 
 pytestmark = pytest.mark.long
 

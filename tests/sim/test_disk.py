@@ -3,8 +3,7 @@
 import random
 
 import pytest
-
-from ringwise.sim.disk import Crash, TornDisk
+from sim.disk import Crash, TornDisk
 
 
 def disk_with(seed: int, synced: bytes, unsynced: bytes) -> TornDisk:

@@ -5,6 +5,8 @@ from functools import cache
 from itertools import count, islice
 
 import pytest
+from sim.mixed import MixedSimulation, extras_of, run_mixed
+from sim.patches import PAGE_BYTES
 from tests.running.seeds import find_seed
 from tests.sim.planted import planting_test
 
@@ -18,8 +20,6 @@ from ringwise.core.local.long_steps import LongSteps
 from ringwise.core.pubsub.delivered_expiries import DeliveredExpiries
 from ringwise.core.pubsub.feed import Feed
 from ringwise.core.pubsub.publishing_order import PublishingOrder
-from ringwise.sim.mixed import MixedSimulation, extras_of, run_mixed
-from ringwise.sim.patches import PAGE_BYTES
 
 
 def deadlines_run_during_a_long_step(patch):

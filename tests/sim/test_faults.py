@@ -11,6 +11,10 @@ from typing import Any
 
 import msgspec
 import pytest
+from sim.network import Quality
+from sim.scenario import Scenario
+from sim.simulator import run
+from sim.workload import FLUSHES, Mix
 from tests.sim.planted import Fault, Patch, expect_caught, planting_test, replace_operation, run_short
 from tests.sim.scenarios import ADDING, ADDING_MEMBERS, FIELDS, KILLS, NETWORK, SCORED, WRITES
 
@@ -59,10 +63,6 @@ from ringwise.core.replication.writes.batch import WriteBatch, WriteRequest
 from ringwise.core.replication.writes.quorum import WriteQuorum
 from ringwise.core.replication.writes.write import WriteCoordinator
 from ringwise.core.topology_requests import TopologyRequests
-from ringwise.sim.network import Quality
-from ringwise.sim.scenario import Scenario
-from ringwise.sim.simulator import run
-from ringwise.sim.workload import FLUSHES, Mix
 from ringwise.storage.identity import Identity
 from ringwise.storage.log.commitlog import CommitLog
 from ringwise.storage.log.replay import Replay

@@ -1,12 +1,12 @@
 """V7, V8: the fields of a hash in pages expire amid crashes, pauses and partitions."""
 
 import pytest
+from sim.nemesis import Nemesis
+from sim.small_ring import small_ring
+from sim.small_trees import small_trees
 from tests.sim.day import Day
 
 from ringwise.core.data.collections.head import collection_in
-from ringwise.sim.nemesis import Nemesis
-from ringwise.sim.small_ring import small_ring
-from ringwise.sim.small_trees import small_trees
 
 FIELDS = [f"f{number}" for number in range(60)]
 GONE, STAYS, EXPIRES = -2, -1, 4_000_000_000  # as HEXPIRETIME tells them

@@ -3,9 +3,8 @@
 from random import Random
 
 import pytest
-
-from ringwise.sim.scenario import Scenario
-from ringwise.sim.simulator import Simulation
+from sim.scenario import Scenario
+from sim.simulator import Simulation
 
 
 @pytest.mark.found_a_bug  # seed 1505008 of --datacenters

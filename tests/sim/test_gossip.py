@@ -1,8 +1,7 @@
 """The table of membership figures, on sizes that take a moment."""
 
 from click.testing import CliRunner
-
-from ringwise.sim.gossip import COLUMNS, main
+from sim.gossip import COLUMNS, main
 
 
 def test_the_table_has_a_line_for_each_size_and_no_false_death() -> None:

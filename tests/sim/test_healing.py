@@ -1,11 +1,11 @@
 """Healing in the simulator (T10): the cluster needs no operator, and a fault in its conditions is found."""
 
 import pytest
+from sim.healing import KINDS, run_healing
 from tests.running.seeds import find_seed
 from tests.sim.planted import violates
 
 from ringwise.core.rebalancing import healing
-from ringwise.sim.healing import KINDS, run_healing
 
 pytestmark = pytest.mark.long
 

@@ -1,6 +1,7 @@
 """Histories of impatient clients pass, and find a late write when a rule of R22 is taken out."""
 
 import pytest
+from sim.impatient import run_impatient
 from tests.running.seeds import find_seed
 from tests.sim.planted import violates
 
@@ -9,7 +10,6 @@ from ringwise.core.node import Node
 from ringwise.core.replication import forward_receiver
 from ringwise.server.connection.patience import Patience
 from ringwise.server.connection.transport import OPEN
-from ringwise.sim.impatient import run_impatient
 
 
 def a_pause_goes_unnoticed(patch):

@@ -3,14 +3,14 @@
 from itertools import count
 
 import pytest
+from sim.checks.anti_entropy import ROUNDS_MAX, live_records, run_round
+from sim.small_ring import small_ring
+from sim.small_trees import small_trees
 from tests.sim.day import Caller, Day
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import is_memory_row, key_of
 from ringwise.core.repair.bootstrap import FLUSHED_FROM, Bootstrap
-from ringwise.sim.checks.anti_entropy import ROUNDS_MAX, live_records, run_round
-from ringwise.sim.small_ring import small_ring
-from ringwise.sim.small_trees import small_trees
 from ringwise.storage.store import Store
 
 NUMBERS = " ".join(map(str, range(60)))

@@ -1,6 +1,7 @@
 """Histories of workers pass, and find a job that is given twice or lost when a rule of R2, R19 or R23 is taken out."""
 
 import pytest
+from sim.jobs import run_jobs
 from tests.running.seeds import find_seed
 from tests.sim.planted import violates
 
@@ -8,7 +9,6 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.replication.receipts import Receipts
-from ringwise.sim.jobs import run_jobs
 
 
 def a_stale_owner_goes_on_with_a_fallback_node(patch):

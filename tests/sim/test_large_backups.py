@@ -4,6 +4,11 @@ import random
 from functools import partial, reduce
 
 import pytest
+from sim import backups
+from sim.scenario import Scenario
+from sim.simulator import Simulation
+from sim.small_ring import small_ring
+from sim.small_trees import small_trees
 from tests.sim.day import KEYS, Day
 
 from ringwise.core.cluster.restoring import end_restore
@@ -16,11 +21,6 @@ from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import encoded
 from ringwise.core.data.types.or_map import SORTED
 from ringwise.core.transfer.task_notes import decode_notes
-from ringwise.sim import backups
-from ringwise.sim.scenario import Scenario
-from ringwise.sim.simulator import Simulation
-from ringwise.sim.small_ring import small_ring
-from ringwise.sim.small_trees import small_trees
 from ringwise.storage.backups import joined_copies, tasks
 from ringwise.storage.backups.backup import Backup
 from ringwise.storage.backups.reader import records_in

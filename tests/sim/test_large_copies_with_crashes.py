@@ -6,17 +6,17 @@ from functools import partial
 from urllib.parse import quote
 
 import pytest
+from sim.machine import Countdown
+from sim.scenario import Scenario
+from sim.simulator import Simulation
+from sim.small_ring import small_ring
+from sim.small_trees import small_trees
 from tests.server.racing import encoded, parsed
 from tests.sim.day import Day
 
 from ringwise.core.data.collections import building, collection_sync
 from ringwise.core.transfer import staged_copies
 from ringwise.server.execute import large_copies
-from ringwise.sim.machine import Countdown
-from ringwise.sim.scenario import Scenario
-from ringwise.sim.simulator import Simulation
-from ringwise.sim.small_ring import small_ring
-from ringwise.sim.small_trees import small_trees
 
 MEMBERS = [f"m{number}" for number in range(60)]
 BOTH = "return {redis.call('ZRANGE', KEYS[1], 0, -1), redis.call('ZRANGE', KEYS[2], 0, -1)}"

@@ -1,9 +1,8 @@
 """The check of mixed histories, on histories of a few commands."""
 
 import pytest
-
-from ringwise.sim.checks.last_write import check_last_write
-from ringwise.sim.history import Operation, Partition
+from sim.checks.last_write import check_last_write
+from sim.history import Operation, Partition
 
 REPLIES = {
     "": 1,

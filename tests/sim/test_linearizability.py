@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from sim.checks.linearizability import OK, Call, Model, Register, Reply, check
+from sim.history import Outcome
+from sim.scenario import Scenario
+from sim.workload import REGISTERS
 from tests.sim.planted import expect_caught, run_short
 
 from ringwise.core.data.merging import versions
-from ringwise.sim.checks.linearizability import OK, Call, Model, Register, Reply, check
-from ringwise.sim.history import Outcome
-from ringwise.sim.scenario import Scenario
-from ringwise.sim.workload import REGISTERS
 
 
 def call(began_ms: float, ended_ms: float, command: str, reply: Reply = None, outcome: Outcome = "ok") -> Call:

@@ -1,17 +1,17 @@
 """V12: while a member is away, expired values give their space back, and no acknowledged extension is lost."""
 
 import pytest
+from sim.backups import Backups, restore
+from sim.nemesis import Nemesis
+from sim.scenario import Scenario
+from sim.simulator import Simulation
+from sim.small_ring import small_ring
 from tests.sim.day import KEYS, Caller, Day
 
 from ringwise.core.data.keys import storage_key
 from ringwise.core.data.record import size_of
 from ringwise.core.tombstones.last_contact import Outage
 from ringwise.core.tombstones.reclaimer import Candidate
-from ringwise.sim.backups import Backups, restore
-from ringwise.sim.nemesis import Nemesis
-from ringwise.sim.scenario import Scenario
-from ringwise.sim.simulator import Simulation
-from ringwise.sim.small_ring import small_ring
 from ringwise.storage.summaries.due_records import DueRecords
 
 VALUE, SMALL_BYTES, LIFE_MS = "v" * 3_000, 200, 1_500

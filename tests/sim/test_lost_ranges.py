@@ -4,15 +4,15 @@ import random
 from dataclasses import replace
 
 import pytest
+from sim.nemesis import Nemesis
+from sim.scenario import Scenario
+from sim.simulator import Simulation
+from sim.small_ring import SMALL, small_ring
 from tests.sim.day import KEYS, Day
 
 from ringwise.core.data.keys import key_of, split_storage_key
 from ringwise.core.local.lost_range import LostRange
 from ringwise.core.repair.refill import _RangeRefill
-from ringwise.sim.nemesis import Nemesis
-from ringwise.sim.scenario import Scenario
-from ringwise.sim.simulator import Simulation
-from ringwise.sim.small_ring import SMALL, small_ring
 from ringwise.storage.integrity.salvage import ALL_SUMMARIES
 
 ALL_RECORDS = LostRange(b"\0\0", SMALL.to_bytes(2))

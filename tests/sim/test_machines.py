@@ -3,15 +3,15 @@
 from functools import partial
 
 import pytest
+from sim.jobs import run_jobs
+from sim.scenario import Scenario
+from sim.simulator import run
+from sim.small_ring import small_ring
 from tests.running.seeds import find_seed
 from tests.sim.planted import violates
 
 from ringwise.core.cluster.machines import Machine
 from ringwise.core.handoff import fallbacks
-from ringwise.sim.jobs import run_jobs
-from ringwise.sim.scenario import Scenario
-from ringwise.sim.simulator import run
-from ringwise.sim.small_ring import small_ring
 
 CUT_OFF = Scenario(nodes=9, processes=3, hints=True, duration_ms=20_000, faults=("cut host",))
 

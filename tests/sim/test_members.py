@@ -6,9 +6,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from sim.checks.members import check_versions
 
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.sim.checks.members import check_versions
 
 FIRST, SECOND = (b"a", b"b", b"c"), (b"a", b"b", b"d")  # D takes the place of C in one step
 

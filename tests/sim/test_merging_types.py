@@ -1,10 +1,10 @@
 """The checks of types that merge by themselves find each broken promise in histories written by hand, and no other."""
 
 import pytest
+from sim.checks.merging_types import check_merging
+from sim.history import Operation
 
 from ringwise.core.data.types.hyperloglog import as_redis, of_elements
-from ringwise.sim.checks.merging_types import check_merging
-from ringwise.sim.history import Operation
 
 
 class Story:

@@ -2,6 +2,9 @@
 
 import pytest
 from msgspec import structs
+from sim import __main__ as command
+from sim import mixed, mixed_workload
+from sim.mixed import MixedSimulation, run_mixed
 from tests.running.seeds import find_seed
 from tests.sim.planted import replace_operation, violates
 
@@ -18,9 +21,6 @@ from ringwise.core.repair.anti_entropy import PeerRepair
 from ringwise.core.updates.attempt import Attempt
 from ringwise.server.execute import shapes
 from ringwise.server.transactions.one_step import OneStep
-from ringwise.sim import __main__ as command
-from ringwise.sim import mixed, mixed_workload
-from ringwise.sim.mixed import MixedSimulation, run_mixed
 from ringwise.storage.backups import reader
 
 

@@ -6,6 +6,8 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
+from sim.network import Quality
+from sim.scenario import Scenario
 from tests.sim.move_faults import (
     earlier_owner_counts_alone,
     in_long_steps,
@@ -17,8 +19,6 @@ from tests.sim.scenarios import NETWORK, WRITES
 
 from ringwise.core import topology_requests
 from ringwise.core.cluster.regrouping import regroup
-from ringwise.sim.network import Quality
-from ringwise.sim.scenario import Scenario
 
 READS_AND_WRITES = replace(WRITES, kinds=(("set", 1), ("inspect", 1)), levels=(("strong", 1),), keys=100, stampede=0.0)
 MOVES = replace(NETWORK, spares=2, faults=("partition", "one way", "loss", "crash"), mix=READS_AND_WRITES)

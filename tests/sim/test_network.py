@@ -2,10 +2,11 @@
 
 import random
 
+from sim.network import HEALING_MS, LinkEnd, Network, Quality
+from sim.scheduler import Scheduler
+from sim.trace import Trace
+
 from ringwise.core.peers.messages import ForwardReply, Message, encode
-from ringwise.sim.network import HEALING_MS, LinkEnd, Network, Quality
-from ringwise.sim.scheduler import Scheduler
-from ringwise.sim.trace import Trace
 
 
 class Recorder:

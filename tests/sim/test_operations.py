@@ -3,6 +3,11 @@
 from collections.abc import Callable
 
 import pytest
+from sim.checks.operations import Ending, check, stale_reads
+from sim.history import Dot, History, Operation, Scan
+from sim.witness import Witness
+from sim.witnessed_node import WitnessedDots
+from sim.workload import LEVELS
 from tests.core.forms import ALWAYS, NEVER, opening
 
 from ringwise.core.data.causal_context import Context
@@ -13,11 +18,6 @@ from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.errors import RecordDamaged
-from ringwise.sim.checks.operations import Ending, check, stale_reads
-from ringwise.sim.history import Dot, History, Operation, Scan
-from ringwise.sim.witness import Witness
-from ringwise.sim.witnessed_node import WitnessedDots
-from ringwise.sim.workload import LEVELS
 
 KEY = b"k"
 RKEY = BucketIncarnation(0, 1).row_key(KEY)

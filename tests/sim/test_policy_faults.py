@@ -8,6 +8,11 @@ from typing import Any
 
 import pytest
 from msgspec import structs
+from sim import machine
+from sim.checks.bucket_rules import union
+from sim.history import EXPIRING
+from sim.scenario import Scenario
+from sim.workload import POLICIES
 from tests.sim.planted import Fault, Patch, expect_caught, planting_test, run_short
 from tests.sim.scenarios import KILLS, NETWORK
 
@@ -20,11 +25,6 @@ from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.peers import clock_skew
 from ringwise.core.replication.merge_functions import MergeFunctions
 from ringwise.core.replication.writes.write import WriteCoordinator
-from ringwise.sim import machine
-from ringwise.sim.checks.bucket_rules import union
-from ringwise.sim.history import EXPIRING
-from ringwise.sim.scenario import Scenario
-from ringwise.sim.workload import POLICIES
 
 PARTITIONS = replace(NETWORK, mix=POLICIES)
 CRASHES = replace(KILLS, mix=POLICIES)

@@ -4,6 +4,9 @@ from functools import partial
 from itertools import permutations
 
 import pytest
+from sim.nemesis import Nemesis
+from sim.small_ring import small_ring
+from sim.small_trees import small_trees
 from tests.sim.day import KEYS, Day
 
 from ringwise.core.data.collections import collection_sync, differences, ended_members, sifting
@@ -11,9 +14,6 @@ from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageCold, may_wait
 from ringwise.core.data.merging import lifetime, long_join
 from ringwise.core.data.merging.versions import is_dead
-from ringwise.sim.nemesis import Nemesis
-from ringwise.sim.small_ring import small_ring
-from ringwise.sim.small_trees import small_trees
 
 FEW, MANY = 30, 60
 # How to add a member, and how to read all.

@@ -1,12 +1,12 @@
 """Mixed histories pass if nearly all collections are too large to send whole (V4)."""
 
 import pytest
+from sim.mixed import MixedSimulation
+from sim.small_ring import small_ring
 from tests.sim.day import Day
 
 from ringwise.core.data.collections import collection_sync
 from ringwise.core.replication.reads.at_owner import ReadsAtOwner
-from ringwise.sim.mixed import MixedSimulation
-from ringwise.sim.small_ring import small_ring
 
 
 @pytest.mark.parametrize("seed", [21, *(pytest.param(each, marks=pytest.mark.long) for each in (6, 26, 36, 41))])

@@ -1,6 +1,7 @@
 """Histories of races pass, and find a step that is not exact when a rule of R11 or R12 is taken out."""
 
 import pytest
+from sim.mixed import RaceSimulation, run_races
 from tests.running.seeds import find_seed
 from tests.sim.planted import violates
 
@@ -13,7 +14,6 @@ from ringwise.core.leases.acquirer import Lease
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import OUTBID, StepVote
 from ringwise.core.updates.attempt import Attempt
-from ringwise.sim.mixed import RaceSimulation, run_races
 
 
 def a_late_update_is_not_fenced(patch):

@@ -1,13 +1,13 @@
 """R19: races keep a serial order if their steps are forwarded with receipts to an owner that fails."""
 
 import pytest
+from sim import races
+from sim.mixed import run_races
 from tests.running.seeds import find_seed
 
 from ringwise.core.replication import receipts
 from ringwise.core.replication.forwarding import Forwarding
 from ringwise.server.execute.call import Call
-from ringwise.sim import races
-from ringwise.sim.mixed import run_races
 
 
 def forward_with_receipts(monkeypatch):

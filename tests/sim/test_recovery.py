@@ -5,15 +5,15 @@ from functools import partial
 
 import hiredis
 import pytest
+from sim.checks.linearizability import check_register
+from sim.checks.members import unsettled
+from sim.small_ring import SMALL, small_ring
+from sim.workload import REGISTERS, Workload
 from tests.sim.day import KEYS, Caller, Day
 
 from ringwise.core.cluster.losses import Loss, losses, needs_recovery
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.errors import Refused
-from ringwise.sim.checks.linearizability import check_register
-from ringwise.sim.checks.members import unsettled
-from ringwise.sim.small_ring import SMALL, small_ring
-from ringwise.sim.workload import REGISTERS, Workload
 
 
 @pytest.fixture(autouse=True)

@@ -1,10 +1,10 @@
 """V8: a collection whose counters come and go keeps its size, however fast they do."""
 
 import pytest
+from sim.small_ring import small_ring
 from tests.sim.day import Day
 
 from ringwise.core.tombstones import pace
-from ringwise.sim.small_ring import small_ring
 
 CHURN = """
 local names = {}

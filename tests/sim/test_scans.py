@@ -1,10 +1,10 @@
 """R9: scans where owners leave out dead slots, or the keys that do not match."""
 
 import pytest
+from sim.small_ring import small_ring
 from tests.sim.day import KEYS, Day
 
 from ringwise.core.keyspace.name_round import Listings
-from ringwise.sim.small_ring import small_ring
 
 
 @pytest.fixture(autouse=True)

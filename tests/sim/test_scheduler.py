@@ -1,6 +1,6 @@
 """Virtual time only moves forward, and events of the same time keep their order."""
 
-from ringwise.sim.scheduler import Scheduler
+from sim.scheduler import Scheduler
 
 
 def test_events_run_in_order_of_time_and_then_as_they_were_scheduled() -> None:

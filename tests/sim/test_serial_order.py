@@ -1,9 +1,8 @@
 """The check of racing steps. Each step lasts from 0 to 10, unless it has times of its own. The last one follows them."""
 
 import pytest
-
-from ringwise.sim.checks.serial_order import check_serial_order
-from ringwise.sim.history import Operation
+from sim.checks.serial_order import check_serial_order
+from sim.history import Operation
 
 UNKNOWN, REFUSED = Exception("UNKNOWN"), Exception("TRYAGAIN")
 OK, QUEUED = b"OK", b"QUEUED"

@@ -7,15 +7,15 @@ import sys
 from pathlib import Path
 
 import pytest
+from sim import __main__ as command
+from sim import quorum_pairs
+from sim.nemesis import FAULTS_MIN
+from sim.scenario import Scenario
+from sim.simulator import OPERATIONS_MIN, Report, Simulation, run
+from sim.small_ring import small_ring
+from sim.workload import FLUSHES, LEVELS
 
 from ringwise.core.data.collections import indexed_collection
-from ringwise.sim import __main__ as command
-from ringwise.sim import quorum_pairs
-from ringwise.sim.nemesis import FAULTS_MIN
-from ringwise.sim.scenario import Scenario
-from ringwise.sim.simulator import OPERATIONS_MIN, Report, Simulation, run
-from ringwise.sim.small_ring import small_ring
-from ringwise.sim.workload import FLUSHES, LEVELS
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,7 @@ def test_clients_and_nodes_agree_on_levels() -> None:
 @pytest.mark.long
 def test_a_seed_is_the_same_history_under_any_hash_seed(history: str) -> None:
     """In seed 11, the bytes of a message depend on the order of an immutable map. In the other history, slots move."""
-    command = [sys.executable, "-m", "ringwise.sim", history, "--trace"]
+    command = [sys.executable, "-m", "sim", history, "--trace"]
     traces = {
         subprocess.run(command, env={**os.environ, "PYTHONHASHSEED": seed}, capture_output=True, check=True).stdout
         for seed in ("0", "1")
@@ -117,7 +117,7 @@ def test_a_failing_history_shows_what_happened_and_how_to_repeat_it(
     else:
         pytest.fail("no seed shows a stale read")
     assert "FAILS" in output
-    assert f"python -m ringwise.sim --seed {seed} --trace" in output
+    assert f"python -m sim --seed {seed} --trace" in output
 
 
 @small_ring()

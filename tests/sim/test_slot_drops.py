@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from sim.checks.anti_entropy import live_records
+from sim.machine import Machine
 from tests.running.seeds import find_seed
 from tests.sim.move_faults import slot_is_dropped_without_a_proof
 from tests.sim.planted import SEEDS_MAX, run_short
@@ -15,8 +17,6 @@ from ringwise.core.data.keys import is_memory_row
 from ringwise.core.data.merging.versions import merge
 from ringwise.core.data.record import is_intact
 from ringwise.core.rebalancing.surplus_copies import SurplusCopies
-from ringwise.sim.checks.anti_entropy import live_records
-from ringwise.sim.machine import Machine
 
 # Without hints, an earlier owner is often the only one that has a write.
 LONE_WRITES = replace(

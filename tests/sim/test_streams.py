@@ -1,15 +1,15 @@
 """Mixed histories find a stream that loses an entry, and a group that misses one."""
 
 import pytest
+from sim.checks.streams import check_stream
+from sim.history import Operation
+from sim.mixed import MixedSimulation, run_mixed
 from tests.running.seeds import find_seed
 from tests.sim.planted import violates
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data.types import or_stream
 from ringwise.core.operations import stream_groups, streams
-from ringwise.sim.checks.streams import check_stream
-from ringwise.sim.history import Operation
-from ringwise.sim.mixed import MixedSimulation, run_mixed
 
 
 def twins_are_one_row(patch):
@@ -19,8 +19,8 @@ def twins_are_one_row(patch):
 
 def busy_streams(patch):
     """This is no fault: with so many commands, both sides of a short partition add entries and read them."""
-    patch.setattr("ringwise.sim.streams.LEVELS", ("local_quorum",))
-    patch.setattr("ringwise.sim.streams.COMMANDS", 240)
+    patch.setattr("sim.streams.LEVELS", ("local_quorum",))
+    patch.setattr("sim.streams.COMMANDS", 240)
 
 
 def a_group_goes_on_behind_its_last_id(patch):
@@ -30,7 +30,7 @@ def a_group_goes_on_behind_its_last_id(patch):
 
 
 def both_sides_decide(patch):
-    patch.setattr("ringwise.sim.streams.COMMANDS", 240)
+    patch.setattr("sim.streams.COMMANDS", 240)
     patch.setattr(Bucket, "agreed", lambda _self, level: level)
 
 

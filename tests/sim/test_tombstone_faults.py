@@ -8,6 +8,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 import pytest
+from sim.network import Quality
+from sim.scenario import Scenario
+from sim.simulator import Simulation, run
+from sim.workload import DELETIONS, Mix
 from tests.sim.planted import Fault, Patch, expect_caught, planting_test, run_short
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
@@ -18,10 +22,6 @@ from ringwise.core.tombstones.collector import TombstoneCollector
 from ringwise.core.tombstones.local_tombstones import DeadRecord, LocalTombstones
 from ringwise.core.tombstones.round import Round
 from ringwise.core.tombstones.search import DeadRecordSearch
-from ringwise.sim.network import Quality
-from ringwise.sim.scenario import Scenario
-from ringwise.sim.simulator import Simulation, run
-from ringwise.sim.workload import DELETIONS, Mix
 
 COLLECTION = Scenario(
     nodes=5,

@@ -1,13 +1,13 @@
 """V4, S10: a sorted set far larger than the memtable gets to other nodes in staged pages, while it is written."""
 
 import pytest
+from sim.nemesis import Nemesis
+from sim.small_ring import small_ring
+from sim.small_trees import small_trees
 from tests.sim.day import Day
 
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import is_page
-from ringwise.sim.nemesis import Nemesis
-from ringwise.sim.small_ring import small_ring
-from ringwise.sim.small_trees import small_trees
 from ringwise.storage.bulk.ingested import IngestedLayers
 from ringwise.storage.store import Store
 

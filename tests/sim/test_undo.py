@@ -2,11 +2,11 @@
 
 import pytest
 from msgspec import structs
+from sim.undo import run_undo
 from tests.running.seeds import find_seed
 
 from ringwise.core.operations import load, saved_merge, table
 from ringwise.core.undo import restorer
-from ringwise.sim.undo import run_undo
 
 
 @pytest.mark.parametrize("seed", [1, 2, pytest.param(3, marks=pytest.mark.long)])

@@ -4,16 +4,16 @@ import random
 import traceback
 
 import pytest
+from sim.engine import ModelEngine
+from sim.nemesis import Nemesis
+from sim.small_ring import small_ring
+from sim.small_trees import small_trees
 from tests.sim.day import Day
 
 from ringwise.core import slices
 from ringwise.core.data.keys import is_page
 from ringwise.core.local.lost_range import LostRange
 from ringwise.server.scripting.lua.interpreter import Interpreter
-from ringwise.sim.engine import ModelEngine
-from ringwise.sim.nemesis import Nemesis
-from ringwise.sim.small_ring import small_ring
-from ringwise.sim.small_trees import small_trees
 
 FIELDS = [f"f{number}" for number in range(60)]
 SCRIPT = "redis.call('INCR', KEYS[2]) redis.pcall('HINCRBY', KEYS[1], 'f7', 1) return redis.call('GET', KEYS[2])"
@@ -61,7 +61,7 @@ def test_no_event_loop_reads_a_page_from_a_slow_disk(day, name, monkeypatch):
 
     def read(engine, keys):
         in_worker = any(
-            frame.f_globals["__name__"] == "ringwise.sim.worker" and frame.f_code.co_name == "_run"
+            frame.f_globals["__name__"] == "sim.worker" and frame.f_code.co_name == "_run"
             for frame, _ in traceback.walk_stack(None)
         )
         on_loop.append(not (in_worker or slices.is_in_slices()))

@@ -3,8 +3,8 @@
 import random
 from collections.abc import Callable
 
-from ringwise.sim.scheduler import Scheduler
-from ringwise.sim.worker import THREADS, VirtualWorker
+from sim.scheduler import Scheduler
+from sim.worker import THREADS, VirtualWorker
 
 
 def make() -> tuple[Scheduler, VirtualWorker, list[str]]:

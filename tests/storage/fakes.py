@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from sim.engine import Medium, ModelEngine
+
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.status_conditions import Conditions
-from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.store import Store, StoreConfig
 
 BUCKET = BucketIncarnation(0, 1)

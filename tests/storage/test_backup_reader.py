@@ -2,6 +2,8 @@
 
 import msgspec
 import pytest
+from sim.backups import MediumSnapshot
+from sim.engine import Medium, ModelEngine
 from tests.core.nodes import Cluster
 
 from ringwise.core.cluster.document import BucketRules
@@ -9,8 +11,6 @@ from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import HINTS, MEMORY, BucketIncarnation, first_incarnation, storage_key
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.local.eviction_marks import MARKS, encode_marks
-from ringwise.sim.backups import MediumSnapshot
-from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.backups.backup import Backup
 from ringwise.storage.backups.reader import EVERY_SLOT, BackupReader, Unsettled, records_in
 from ringwise.storage.errors import BackupUnusable

@@ -5,9 +5,9 @@ import random
 from contextlib import closing, suppress
 
 import pytest
+from sim.disk import PowerFailure, TornDisk
 
 from ringwise.core.cluster.lineage import Lineage
-from ringwise.sim.disk import PowerFailure, TornDisk
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.disk_mark_file import FILES, DiskMarkFile
 from ringwise.storage.errors import DataLost

@@ -10,12 +10,12 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from sim.engine import Medium, ModelEngine
 from tests.storage.fakes import BUCKET, row
 from tests.storage.flushing import flush
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation, key_of, position_of, storage_key
-from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.engine import Engine
 from ringwise.storage.engines import lsm_writers
 from ringwise.storage.engines.engines import Engines

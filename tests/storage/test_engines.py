@@ -10,6 +10,7 @@ from itertools import count
 from pathlib import Path
 
 import pytest
+from sim.engine import Medium, ModelEngine
 from tests.storage.fakes import ManualWorker, MemoryDisk, chunk, record
 from tests.storage.flushing import flush
 from tests.storage.ingesting import batches_of, ingest
@@ -18,7 +19,6 @@ from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END, slot_of
 from ringwise.core.data.keys import BucketIncarnation, first_incarnation, storage_key
 from ringwise.runtime.settings import cgroup_limits
-from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.engine import Engine, read_each
 from ringwise.storage.engines import compression, page_cache
 from ringwise.storage.engines.btree import BtreeEngine

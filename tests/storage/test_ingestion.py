@@ -5,6 +5,7 @@ import random
 
 import msgspec
 import pytest
+from sim.small_trees import small_trees
 from tests.storage.fakes import chunk
 from tests.storage.ingesting import batch_of, batches_of, ingest
 from tests.storage.summarized import KEYS, NOW_MS, TOMBSTONE, VALUE, Machine
@@ -20,7 +21,6 @@ from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Record, Sibling, encoded
 from ringwise.core.data.row_batch import RowBatch, merged_runs
 from ringwise.core.errors import RecordDamaged
-from ringwise.sim.small_trees import small_trees
 from ringwise.storage.bulk import wanted_rows
 from ringwise.storage.pages.page_set import PageSet
 from ringwise.storage.store import StoreConfig

@@ -7,11 +7,11 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from sim.engine import ModelEngine
 from tests.storage.fakes import StoreMachine, record
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation, storage_key
-from ringwise.sim.engine import ModelEngine
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines.lsm import LsmEngine
 from ringwise.storage.memtable.purge import SLOTS_OF_A_JOB

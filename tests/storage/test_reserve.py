@@ -6,12 +6,12 @@ import shutil
 from contextlib import closing
 
 import pytest
+from sim.engine import ModelEngine
 from tests.storage.flushing import flush
 from tests.storage.machine import Machine
 
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.keyspace.full_disks import AMPLE, FULL, Space
-from ringwise.sim.engine import ModelEngine
 from ringwise.storage.engines import btree, levels
 from ringwise.storage.engines.btree import BtreeEngine
 from ringwise.storage.engines.compactions import Compactions

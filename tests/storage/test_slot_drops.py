@@ -7,6 +7,7 @@ from contextlib import closing
 from unittest.mock import Mock, patch
 
 import pytest
+from sim.engine import ModelEngine
 from tests.storage.fakes import ManualWorker, MemoryDisk, chunk, record
 from tests.storage.flushing import flush
 from tests.storage.pages.paged_store import PagedStore
@@ -17,7 +18,6 @@ from ringwise.core.data.keys import HINTS, BucketIncarnation, first_incarnation,
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.operations.hashes import hash_set
 from ringwise.core.peers.chunks import encode_chunk
-from ringwise.sim.engine import ModelEngine
 from ringwise.storage.engine import SUMMARY_KEYS
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.memtable import dropped_rows, purge, slot_drops

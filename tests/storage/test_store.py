@@ -10,6 +10,7 @@ import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from sim.engine import ModelEngine, ModelWriter
 from tests.storage.fakes import BUCKET, ManualWorker, chunk, record, row
 from tests.storage.machine import SMALL, Machine
 
@@ -27,7 +28,6 @@ from ringwise.core.data.keys import (
 from ringwise.core.local.late_writes import LATE
 from ringwise.core.local.step_rows import row_key_of
 from ringwise.core.peers.chunks import encode_chunk
-from ringwise.sim.engine import ModelEngine, ModelWriter
 from ringwise.storage.errors import ReadFailed, WritingEnded
 from ringwise.storage.reclaim import LOOK_MS
 from ringwise.storage.store import RETRY_MS, Store, StoreConfig, _record_count

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from sim.engine import ModelEngine
 from tests.core.changes import AddMembers, RemoveMembers
 from tests.core.nodes import Cluster, Heard
 from tests.storage.fakes import BUCKET, ManualWorker, row
@@ -21,7 +22,6 @@ from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import merge
 from ringwise.core.data.record import encode, encoded, pack, with_checksum
 from ringwise.core.peers.chunks import encode_chunk, encode_rows
-from ringwise.sim.engine import ModelEngine
 from ringwise.storage.errors import BlockDamaged, DataLost, ReadFailed, StorageError
 from ringwise.storage.store import Store, StoreConfig
 

@@ -3,9 +3,9 @@
 from functools import cache
 
 from msgspec import structs
+from sim.nodes import member_of
 
 from ringwise.core.cluster.document_changes import first_document, form, join
-from ringwise.sim.nodes import member_of
 
 
 @cache

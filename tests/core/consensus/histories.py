@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
+from sim.checks.linearizability import Call
 from tests.core.nodes import Cluster, DictStore, Heard
 
 from ringwise.core.config import NodeConfig
@@ -19,7 +20,6 @@ from ringwise.core.node import Node
 from ringwise.core.operations.conditional import EQUAL
 from ringwise.core.operations.working_copy import NX
 from ringwise.core.sink import Sink
-from ringwise.sim.checks.linearizability import Call
 
 KEY = b"k"
 ANSWERED_TWICE = (b"GET",)  # with a reply that fits nowhere

@@ -2,13 +2,13 @@
 not synced."""
 
 import pytest
+from sim.checks.linearizability import Register, check
 from tests.core.consensus.histories import History
 from tests.running.seeds import find_seed
 
 from ringwise.core.consensus.inquiry import Inquiry
 from ringwise.core.local.guarded_keys import GuardedKeys
 from ringwise.core.local.synced_log import SyncedLog
-from ringwise.sim.checks.linearizability import Register, check
 
 SEEDS = range(20)
 

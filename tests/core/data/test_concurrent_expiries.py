@@ -1,6 +1,7 @@
 """V7: of two concurrent expiries of a collection, the newer one counts."""
 
 import pytest
+from sim.small_trees import small_trees
 from tests.core.changes import BUCKET, Stopped
 from tests.core.data.random_changes import LIMIT
 
@@ -13,7 +14,6 @@ from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import expiry, hashes, lists, sets, sorted_sets
 from ringwise.core.operations.working_copy import WorkingCopy
-from ringwise.sim.small_trees import small_trees
 
 KINDS = {
     "set": (lambda working_copy, name: sets.set_add(working_copy, LIMIT, name), versions.members),

@@ -4,6 +4,7 @@ from contextlib import suppress
 from random import Random
 
 import pytest
+from sim.small_trees import small_trees
 from tests.core.changes import BUCKET, Stopped
 from tests.core.data.replicas import LIMIT, meet, merge_keeps_its_laws, replicas
 from tests.core.forms import ALWAYS, NEVER, opening
@@ -20,7 +21,6 @@ from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import counters, expiry, hashes, sets, strings
 from ringwise.core.operations.field_expiry import KEEP, drop_expired, fields_expire, fields_set
 from ringwise.core.operations.working_copy import WorkingCopy
-from ringwise.sim.small_trees import small_trees
 
 CHANGES = {
     "set": lambda working_copy, name, number: hashes.hash_set(working_copy, LIMIT, name, b"%d" % number),

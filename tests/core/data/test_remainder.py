@@ -4,6 +4,7 @@ import random
 from contextlib import suppress
 
 import pytest
+from sim.small_trees import small_trees
 from tests.core.changes import BUCKET, Stopped
 from tests.core.data.random_changes import KINDS, LIMIT, draw
 
@@ -16,7 +17,6 @@ from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import counters, expiry, field_expiry, hashes, strings
 from ringwise.core.operations.working_copy import WorkingCopy
-from ringwise.sim.small_trees import small_trees
 
 DEAD_MS, END_MS = 50_000, 100_000
 

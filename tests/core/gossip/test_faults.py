@@ -4,13 +4,13 @@ import random
 from collections.abc import Callable
 
 import pytest
+from sim.gossip_network import GENERATION, GossipNetwork, address_of, node_id
 
 from ringwise.core.gossip.membership import Membership
 from ringwise.core.gossip.packets import State, Update
 from ringwise.core.gossip.presets import LAN, LOCAL
 from ringwise.core.gossip.roster import Peer
 from ringwise.core.gossip.suspicion import Suspicion
-from ringwise.sim.gossip_network import GENERATION, GossipNetwork, address_of, node_id
 
 A, B, C, D, E = (node_id(index) for index in range(5))
 

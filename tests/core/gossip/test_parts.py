@@ -5,6 +5,7 @@ import math
 import random
 
 import pytest
+from sim.gossip_network import GENERATION, GossipNetwork, address_of, node_id
 
 from ringwise.core.gossip.awareness import Awareness
 from ringwise.core.gossip.membership import OUTBOX_MAX, Membership
@@ -13,7 +14,6 @@ from ringwise.core.gossip.presets import LAN, LOCAL, PRESETS
 from ringwise.core.gossip.probes import RELAYS_MAX, Probes
 from ringwise.core.gossip.roster import Roster
 from ringwise.core.gossip.suspicion import Suspicion
-from ringwise.sim.gossip_network import GENERATION, GossipNetwork, address_of, node_id
 
 A, B, C, D = (node_id(index) for index in range(4))
 

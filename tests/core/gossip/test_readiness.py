@@ -4,6 +4,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+from sim.small_ring import small_ring
 from tests.core.cluster.hosts import on_hosts
 from tests.core.growing import add
 from tests.core.nodes import Cluster
@@ -12,7 +13,6 @@ from tests.core.replacing import FAST, lose, write
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.gossip.readiness import SETTLED
-from ringwise.sim.small_ring import small_ring
 
 
 def start(machine, stopped=()):

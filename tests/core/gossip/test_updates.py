@@ -4,6 +4,7 @@ import random
 
 from hypothesis import given
 from hypothesis import strategies as st
+from sim.gossip_network import GENERATION, address_of, node_id
 
 from ringwise.core.gossip.broadcasts import Broadcasts
 from ringwise.core.gossip.membership import Membership
@@ -22,7 +23,6 @@ from ringwise.core.gossip.packets import (
     encode,
 )
 from ringwise.core.gossip.presets import LAN
-from ringwise.sim.gossip_network import GENERATION, address_of, node_id
 
 A, B, C, D = (node_id(index) for index in range(4))
 LISTED = {node_id(index): address_of(index) for index in range(4)}

@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from functools import cache
 
 import msgspec
+from sim.link import MemoryLink
+from sim.nodes import document_of
 from tests.core.nodes import DictStore
 
 from ringwise.core.cluster.document import Document
@@ -35,8 +37,6 @@ from ringwise.core.peers.messages import NodeId, Write, WriteReply
 from ringwise.core.peers.requests import Peers
 from ringwise.core.status_conditions import Conditions
 from ringwise.core.turn_clock import TurnClock
-from ringwise.sim.link import MemoryLink
-from ringwise.sim.nodes import document_of
 from ringwise.wire.frame import FrameReader
 
 LIVE = BucketIncarnation(0, 1)

@@ -2,6 +2,8 @@
 
 import pytest
 from msgspec import structs
+from sim.lockstep import LockstepCluster
+from sim.nodes import document_of, member_of
 from tests.core import nodes
 from tests.core.cluster.hosts import on_hosts
 from tests.core.nodes import Heard
@@ -11,8 +13,6 @@ from tests.server.racing import Racing, says
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.document_changes import first_document, form, join
 from ringwise.core.consistency import QUORUM
-from ringwise.sim.lockstep import LockstepCluster
-from ringwise.sim.nodes import document_of, member_of
 
 REFUSAL = "-NOQUORUM no answer from n4, n5, nothing was changed"
 

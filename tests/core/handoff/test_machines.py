@@ -6,6 +6,7 @@ from functools import cache, reduce
 
 import pytest
 from msgspec import structs
+from sim.nodes import member_of
 from tests.core import nodes
 from tests.core.nodes import Heard
 from tests.core.outages import ROW
@@ -14,7 +15,6 @@ from tests.server.racing import Racing
 
 from ringwise.core.cluster.document_changes import first_document, form, join
 from ringwise.core.consistency import QUORUM
-from ringwise.sim.nodes import member_of
 
 
 @cache

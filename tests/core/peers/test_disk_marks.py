@@ -6,6 +6,8 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from sim.link import MemoryLink
+from sim.nodes import member_of
 from tests.core.nodes import Cluster, Heard
 from tests.core.tombstones.deletions import CONFIG, gone, set_and_delete, until
 
@@ -20,8 +22,6 @@ from ringwise.core.peers.copy_guard import DOUBT_MS, OVERTAKING_MS, SHOWN_MS
 from ringwise.core.peers.disk_marks import INTERVAL_MS
 from ringwise.core.peers.messages import KnownDiskMarks
 from ringwise.runtime.copied_directory import refusal_of
-from ringwise.sim.link import MemoryLink
-from ringwise.sim.nodes import member_of
 
 
 class File:

@@ -2,13 +2,13 @@
 
 import msgspec
 import pytest
+from sim.nodes import member_of
 
 from ringwise.core.cluster.document_changes import first_document, join
 from ringwise.core.cluster.lineage import Lineage
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.peers.introduction import Introduction
 from ringwise.core.peers.messages import Hello, Origin
-from ringwise.sim.nodes import member_of
 
 CLUSTER = bytes(16)
 N1, N2, N3 = map(member_of, range(3))

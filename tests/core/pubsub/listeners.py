@@ -6,12 +6,12 @@ from dataclasses import dataclass
 from itertools import count
 
 import hiredis
+from sim.nemesis import Nemesis
+from sim.scenario import Scenario
+from sim.simulator import Simulation
 from tests.server.fake import request
 
 from ringwise.core.cluster.formats import FORMAT
-from ringwise.sim.nemesis import Nemesis
-from ringwise.sim.scenario import Scenario
-from ringwise.sim.simulator import Simulation
 
 
 @dataclass

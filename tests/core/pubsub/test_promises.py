@@ -1,11 +1,11 @@
 """R13 in the simulator: at most once, in order, only to nodes with subscribers, and nothing lost after a confirmation."""
 
 import pytest
+from sim.network import Quality
+from sim.small_ring import small_ring
 from tests.core.pubsub.listeners import Client, World
 
 from ringwise.core.pubsub import feed
-from ringwise.sim.network import Quality
-from ringwise.sim.small_ring import small_ring
 
 
 @pytest.fixture(autouse=True)

@@ -1,9 +1,8 @@
 """R15 in the simulator: which node is named, when that changes, and who hears of it."""
 
 import pytest
+from sim.small_ring import small_ring
 from tests.core.pubsub.listeners import Client, World
-
-from ringwise.sim.small_ring import small_ring
 
 
 @pytest.fixture

@@ -4,6 +4,8 @@ import random
 
 import pytest
 from msgspec import structs
+from sim.nodes import member_of
+from sim.small_ring import small_ring
 from tests.core.cluster.hosts import formed_of
 
 from ringwise.core.cluster import bucket_rules
@@ -12,8 +14,6 @@ from ringwise.core.cluster.document_changes import ChangeRefused, join
 from ringwise.core.cluster.slot_moves import set_weight
 from ringwise.core.peers.messages import Absence
 from ringwise.core.rebalancing.healing import DELAY_S_MAX, can_refill, claimed_by, may_return, next_step, set_delay
-from ringwise.sim.nodes import member_of
-from ringwise.sim.small_ring import small_ring
 
 DELAY_MS = 60_000
 

@@ -8,6 +8,7 @@ from itertools import pairwise
 
 import pytest
 from msgspec import structs
+from sim.nodes import document_of, member_of
 from tests.core.nodes import Heard
 from tests.core.rebalancing.moves import FORGETFUL, KEY, NEW, OLD, SLOT
 from tests.core.replacing import FAST
@@ -34,7 +35,6 @@ from ringwise.core.consistency import (
     Level,
 )
 from ringwise.core.errors import Failure, QuorumNotReached, Refused
-from ringwise.sim.nodes import document_of, member_of
 
 
 @pytest.mark.parametrize("level", [LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM, QUORUM, ALL], ids=lambda level: level.name)

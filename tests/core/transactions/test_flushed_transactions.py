@@ -3,6 +3,8 @@
 from functools import partial
 
 import pytest
+from sim.backups import MediumSnapshot
+from sim.engine import Medium
 from tests.server.racing import Racing
 
 from ringwise.core.cluster.ring import slot_of_row
@@ -11,8 +13,6 @@ from ringwise.core.data.keys import storage_key
 from ringwise.core.data.record import encoded
 from ringwise.core.errors import Failure, Flushed
 from ringwise.core.transactions.recovery import resolve
-from ringwise.sim.backups import MediumSnapshot
-from ringwise.sim.engine import Medium
 from ringwise.storage.backups.backup import Backup
 from ringwise.storage.backups.reader import records_in
 

@@ -4,6 +4,7 @@ from itertools import pairwise
 
 import pytest
 from msgspec import structs
+from sim.small_trees import small_trees
 from tests.core.changes import AddMembers, SetFields
 from tests.core.taps import Tapped, dropped
 
@@ -29,7 +30,6 @@ from ringwise.core.peers.messages import (
     encode,
 )
 from ringwise.core.transfer import fetch_responder
-from ringwise.sim.small_trees import small_trees
 
 SLOT, ROW = slot_of(b"k"), BucketIncarnation(0, 1).row_key(b"k")
 TIMEOUT_MS = 400

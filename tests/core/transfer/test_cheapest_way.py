@@ -2,6 +2,7 @@
 
 import pytest
 from msgspec import structs
+from sim.small_trees import small_trees
 from tests.core.changes import AddMembers
 from tests.core.taps import Tapped, dropped
 
@@ -15,7 +16,6 @@ from ringwise.core.data.record import CHECKSUM, LONG_BYTES
 from ringwise.core.data.strings import large_string
 from ringwise.core.peers.messages import Fetch
 from ringwise.core.transfer.transfer_queue import TransferQueue
-from ringwise.sim.small_trees import small_trees
 
 SLOT, ROW = slot_of(b"k"), BucketIncarnation(0, 1).row_key(b"k")
 CONFIG = NodeConfig(repair_interval_ms=0, collect_after_ms=0)

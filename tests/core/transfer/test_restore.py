@@ -8,6 +8,7 @@ from itertools import permutations
 
 import msgspec
 import pytest
+from sim.nodes import member_of
 from tests.core.consensus.registers import fast_ballot_of
 from tests.core.nodes import Cluster, Heard
 from tests.core.outages import isolate, rejoin
@@ -35,7 +36,6 @@ from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.transfer.restore import encode_batch
 from ringwise.core.transfer.task_notes import TaskNote
-from ringwise.sim.nodes import member_of
 from ringwise.storage.backups.backup import slots_at_risk
 from ringwise.storage.backups.reader import merge_copies
 

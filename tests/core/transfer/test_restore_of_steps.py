@@ -2,6 +2,8 @@
 
 import pytest
 from msgspec import structs
+from sim.backups import MediumSnapshot
+from sim.engine import Medium
 from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 from tests.server.racing import Grouped, Racing
@@ -14,8 +16,6 @@ from ringwise.core.data.keys import key_of, storage_key
 from ringwise.core.data.record import encoded
 from ringwise.core.local.step_rows import STEPS, decode_row, encode_row
 from ringwise.core.peers.chunks import decode_chunk, encode_rows
-from ringwise.sim.backups import MediumSnapshot
-from ringwise.sim.engine import Medium
 from ringwise.storage.backups.backup import Backup
 from ringwise.storage.backups.reader import records_in
 

@@ -5,6 +5,7 @@ import random
 import hiredis
 import pytest
 from msgspec import msgpack
+from sim.small_trees import small_trees
 from tests.server.fake import Connection, FakeNode
 from tests.server.real_node import RealConnection
 
@@ -18,7 +19,6 @@ from ringwise.core.operations.saved_merge import merge_part
 from ringwise.core.operations.saved_values import Member, SavedPart, parts_of
 from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.undo.order import verdict_of_both
-from ringwise.sim.small_trees import small_trees
 
 WRITTEN, EQUAL, NEWER, OTHER_TYPE, MERGED, EXPIRED = Verdict
 LATER = 1_800_000_000_000

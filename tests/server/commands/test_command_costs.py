@@ -5,6 +5,7 @@ from urllib.parse import quote
 
 import pytest
 from msgspec import msgpack
+from sim.link import MemoryLink
 from tests.server.race_cases import PAYLOAD
 from tests.server.racing import Racing
 
@@ -14,7 +15,6 @@ from ringwise.core.data.collections.pages import Branch, Snapshot, reference_to
 from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.operations.saved_values import Member, SavedPart
 from ringwise.server.commands.table import TABLE
-from ringwise.sim.link import MemoryLink
 
 PAGES_MAX, BYTES_MAX = 14, 16_000  # of all nodes together. A collection has over 56 pages, and 400,000 bytes
 NAMES = ["m", *(f"{number:0>1000}" for number in range(400))]

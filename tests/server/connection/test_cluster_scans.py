@@ -5,6 +5,8 @@ from math import inf
 
 import pytest
 from msgspec import structs
+from sim.lockstep import LockstepCluster
+from sim.nodes import member_of
 from tests.core.growing import settle
 from tests.core.nodes import Cluster
 from tests.core.replacing import FAST, lose
@@ -18,8 +20,6 @@ from ringwise.core.keyspace.named_slots import LISTED_MS, SAVE_AGAIN_MS
 from ringwise.server.connection.cluster_session import ClusterSession
 from ringwise.server.connection.redirects import CONNECTION_PAUSE_MS
 from ringwise.server.connection.session import Session
-from ringwise.sim.lockstep import LockstepCluster
-from ringwise.sim.nodes import member_of
 
 KEYS = sorted(f"key:{number}" for number in range(100))
 

@@ -6,6 +6,7 @@ from functools import partial
 from unittest.mock import Mock
 
 import pytest
+from sim.small_trees import small_trees
 from tests.server.fake import Connection
 from tests.server.racing import Grouped, says
 
@@ -35,7 +36,6 @@ from ringwise.server.commands.collections import combined
 from ringwise.server.commands.keys import copy as copy_commands
 from ringwise.server.execute import large_copies, long_replies, renaming, shapes
 from ringwise.server.execute.plan import PlanView
-from ringwise.sim.small_trees import small_trees
 
 COUNT = 120
 KINDS = ["plain", "tagged", "grouped"]

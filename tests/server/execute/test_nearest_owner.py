@@ -2,6 +2,8 @@
 
 import pytest
 from msgspec import structs
+from sim.nodes import document_of, member_of
+from sim.small_ring import small_ring
 from tests.core import nodes
 from tests.server.key_events import rest
 from tests.server.racing import Racing, says
@@ -9,8 +11,6 @@ from tests.server.racing import Racing, says
 from ringwise.core.cluster.document_changes import form, with_planned_table
 from ringwise.core.cluster.machines import machine_of
 from ringwise.core.peers.messages import Forward, Read
-from ringwise.sim.nodes import document_of, member_of
-from ringwise.sim.small_ring import small_ring
 
 
 class Site(Racing):

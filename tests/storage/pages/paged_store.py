@@ -2,6 +2,7 @@
 
 from itertools import pairwise
 
+from sim.engine import Medium, ModelEngine
 from tests.core.changes import BUCKET, Stopped
 from tests.storage.fakes import ManualWorker, MemoryDisk
 
@@ -13,7 +14,6 @@ from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.local.journal import Journal
 from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.turn_end import TurnEnd
-from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.engine import SUMMARY_KEYS
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.log.commitlog import read_log, segments_of

@@ -4,6 +4,7 @@ from collections import Counter
 from random import Random
 
 import pytest
+from sim.small_trees import small_trees
 from tests.core.data.replicas import replicas, run
 from tests.core.forms import ALWAYS
 from tests.fibers import in_slices
@@ -19,7 +20,6 @@ from ringwise.core.operations.field_expiry import FIELDS_AT_ONCE, drop_expired
 from ringwise.server.commands.table import TABLE
 from ringwise.server.execute.function import function_of
 from ringwise.server.execute.key_step import KeyView, reply_to
-from ringwise.sim.small_trees import small_trees
 from ringwise.storage.pages.reader import StoredSnapshot
 
 

@@ -5,6 +5,8 @@ from copy import copy
 from random import Random
 
 import pytest
+from sim.small_ring import small_ring
+from sim.small_trees import small_trees
 from tests.core.data.random_changes import KINDS, LIMIT, as_bytes, changed, shown
 from tests.core.forms import ALWAYS, NEVER, opening
 from tests.storage.pages.paged_store import PagedStore
@@ -20,8 +22,6 @@ from ringwise.core.data.types.or_list import elements
 from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.data.types.sorted_set import SCORE, Range, rank_of, ranked
 from ringwise.core.operations import expiry, hashes, lists, sorted_sets, strings
-from ringwise.sim.small_ring import small_ring
-from ringwise.sim.small_trees import small_trees
 from ringwise.storage.errors import FlushFailed
 from ringwise.storage.integrity.verification import Verification
 

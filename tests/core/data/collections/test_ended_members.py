@@ -3,6 +3,7 @@
 from random import Random
 
 import pytest
+from sim.small_trees import small_trees
 from tests.core.changes import Change
 from tests.core.data.replicas import LIMIT, NOW_MS, replicas
 from tests.core.forms import NEVER, opening
@@ -24,7 +25,6 @@ from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import counters, expiry, hashes, lists, sets, sorted_sets, strings
 from ringwise.core.operations.late import with_late
-from ringwise.sim.small_trees import small_trees
 
 TYPES = [
     [lambda name: Change(sets.set_add, LIMIT, name), lambda name: Change(sets.set_remove, name)],

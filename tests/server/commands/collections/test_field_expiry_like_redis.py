@@ -4,6 +4,7 @@ import random
 from contextlib import closing
 
 import pytest
+from sim.small_trees import small_trees
 from tests.core.forms import ALWAYS, NEVER
 from tests.server.differential import RealRedis
 from tests.server.differential import redis_8 as redis_8
@@ -11,8 +12,6 @@ from tests.server.fake import Connection, FakeNode
 from tests.server.field_commands import KEYS, random_field_command, spoiled
 from tests.server.key_events import Listener, rest, with_events
 from tests.server.racing import encoded, parsed
-
-from ringwise.sim.small_trees import small_trees
 
 BEGIN_S = 4_000_000_000
 

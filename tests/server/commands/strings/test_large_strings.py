@@ -7,6 +7,7 @@ from functools import partial
 from urllib.parse import quote_from_bytes
 
 import pytest
+from sim.engine import Medium, ModelEngine
 from tests.server.racing import Grouped, Racing, says
 
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of
@@ -16,7 +17,6 @@ from ringwise.core.data.merging.validation import check_record
 from ringwise.core.data.strings import large_string
 from ringwise.core.data.strings.pages import Pages
 from ringwise.core.peers import messages
-from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.log.replay import Replay
 
 MEGABYTE = 1_000_000
