@@ -9,7 +9,7 @@ from collections import deque
 from typing import NamedTuple, TypeAlias
 
 from ringwise.core import turn_end
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import ReadReply, WriteReply, encode
@@ -29,14 +29,17 @@ class _Unsynced(NamedTuple):
     replies: Replies
 
 
-class Acknowledgements(NodeProtocol):
+class Acknowledgements:
     """Holds this node's acknowledgements of writes back until the commit log has the writes, and then releases them.
 
     A *turn* is one pass of the event loop. The writes of a turn go to the commit log together, at the end of the turn.
     """
 
     def __init__(self, shared: SharedState, writes: WriteCoordinator, reads: ReadCoordinator, replica: Replica) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._store = shared.store
+        self._turn = shared.turn
+        self._journal = shared.journal
         self._write_quorum = writes.quorum
         self._read_quorum = reads.quorum
         self._replica = replica

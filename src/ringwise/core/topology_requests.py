@@ -54,7 +54,7 @@ from ringwise.core.errors import (
     VotersDown,
 )
 from ringwise.core.handoff.flush_guard import FlushGuard
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.topology_sync import ask_for_epochs
 from ringwise.core.rebalancing.healing import set_delay
 from ringwise.core.sink import Then
@@ -95,7 +95,7 @@ class _Pending(NamedTuple):
     answer_late: Callable[[], None]
 
 
-class TopologyRequests(NodeProtocol):
+class TopologyRequests:
     """Proposes the changes of the topology that clients ask for, such as a flush or the removal of a member.
 
     A *document* is one version of the topology, which lists the members and the buckets, and its *epoch* is its number. The
@@ -104,13 +104,19 @@ class TopologyRequests(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, paxos: Paxos, forming: Forming, guard: FlushGuard) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._store = shared.store
+        self._now = shared.now
+        self._turn = shared.turn
+        self._config = shared.config
         self._paxos = paxos
         self._forming = forming
         self._guard = guard
         self._flushes = 0  # without an answer
         self._pending: list[_Pending] = []
-        self._timer = self._timers.add(self._ask_members)
+        self._timer = shared.timers.add(self._ask_members)
         self._turn.on(turn_end.TOPOLOGY_REQUESTS, self._answer)
 
     def flush(

@@ -22,7 +22,7 @@ from ringwise.core.errors import Busy, Failure
 from ringwise.core.leases.granter import Granter
 from ringwise.core.local.incoming import successor
 from ringwise.core.local.proposals import withdraw
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.chunks import Row
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replication.reads.read import ReadCoordinator
@@ -46,7 +46,7 @@ def _merged(local: bytes, present: bytes, after: bytes) -> bytes:
     return to_store(local, present, after)
 
 
-class ChosenChanges(NodeProtocol):
+class ChosenChanges:
     """Writes the results of steps as ordinary records, to this node and to the other owners.
 
     A step is an update, a MULTI or a script. Its changes are *chosen* once a majority of the owners has accepted them by
@@ -61,7 +61,10 @@ class ChosenChanges(NodeProtocol):
         granter: Granter,
         racing_sets: RacingSets,
     ) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
         self._reads = reads
         self._writes = writes
         self._granter = granter

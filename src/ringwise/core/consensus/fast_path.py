@@ -34,7 +34,7 @@ from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import WHOLE_OR_NOT, Failure, UnknownOutcome
 from ringwise.core.fibers import Fiber, current
 from ringwise.core.leases.acquirer import Prepare
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.linearizable_flag import mark
 from ringwise.core.operations.receipt import StepWithReceipt
 from ringwise.core.operations.working_copy import WorkingCopy
@@ -71,7 +71,7 @@ class _Proposal(Struct, Sink, eq=False):
 type _Proposals = defaultdict[tuple[NodeId, int, int, int, bool], list[_Proposal]]
 
 
-class FastPath(NodeProtocol):
+class FastPath:
     """Runs *steps* (updates, MULTIs or scripts) on one key, and has the owners accept their change by Paxos.
 
     It needs no round of prepares, because one other owner has sent its promise when it granted the key's lease. Anything
@@ -79,7 +79,14 @@ class FastPath(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, keys: LeasedKeys, short_cut: ShortCut) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
+        self._dots = shared.dots
+        self._clock = shared.clock
+        self._config = shared.config
+        self._long_steps = shared.long_steps
         self._keys = keys
         self._short_cut = short_cut
         self._acceptor = keys.acceptor

@@ -21,7 +21,7 @@ from ringwise.core.data.merging.versions import seen_dots
 from ringwise.core.data.record import CHECKSUM, Dot
 from ringwise.core.errors import Busy, Failure
 from ringwise.core.jobs.job import Job
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.replication.receipts import PAUSE_TIMEOUTS, may_learn_outcome
@@ -59,7 +59,7 @@ class _VerdictSink(Then):
         self.done(_UNTOLD)
 
 
-class Inquiry(NodeProtocol):
+class Inquiry:
     """Finds out whether a write with an unknown outcome has taken effect, and then answers the steps that have made the
     write.
 
@@ -77,7 +77,12 @@ class Inquiry(NodeProtocol):
         steps: list[Waiting],
         failure: Failure,
     ) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
+        self._dots = shared.dots
+        self._config = shared.config
         self._run_step = run
         self._terms = keys.terms
         self._steps = steps

@@ -21,7 +21,7 @@ from msgspec import Struct
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.record import CHECKSUM
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.local.step_rows import JOINT, STEPS, StoredStep, encode_row, row_key_of
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import BulkGroup, NodeId
@@ -56,13 +56,17 @@ class JointVote(Struct, eq=False):
         return [row_key for each in self.groups.values() for row_key in each.row_keys]
 
 
-class JointVotes(NodeProtocol):
+class JointVotes:
     """Keeps an owner's joint votes in memory and in its log. A *joint vote* is one Paxos promise or accept that covers
     several groups of keys of a transaction. The rules of voting are in vote_table.py.
     """
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._topology = shared.topology
+        self._store = shared.store
+        self._now = shared.now
+        self._journal = shared.journal
         self._slot = slot_of(STEPS)  # The rows of votes lie in this slot.
         self.all: dict[JointVote, None] = {}  # The oldest come first.
         self.by_ballot: dict[bytes, JointVote] = {}  # the open votes

@@ -22,7 +22,7 @@ from ringwise.core.data.merging.versions import has_seen_all
 from ringwise.core.errors import Failure
 from ringwise.core.jobs.job import Job
 from ringwise.core.local.late_writes import written_row
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.table import MERGE_LATE, Step
 from ringwise.core.sink import OUTLINE, Then
 from ringwise.core.timers import SOON
@@ -35,7 +35,7 @@ class _ContextReader(Then):
         return OUTLINE
 
 
-class LateHandover(NodeProtocol):
+class LateHandover:
     """Merges the late writes that this node keeps into their keys, in background jobs.
 
     A *late write* is an ordinary write that arrived after its key had become linearizable. Its `state` is the record that it
@@ -43,13 +43,20 @@ class LateHandover(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, linearizable: LinearizableKeys) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._buckets = shared.buckets
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._now = shared.now
+        self._config = shared.config
+        self._conditions = shared.conditions
         self._linearizable = linearizable
         self._late = shared.late_writes
         self._bytes = 0  # of the states under way
         self._failed: list[bytes] = []
         self._retry_ms = 0.0
-        self._timers.add(self._begin_some, self._late.added)
+        shared.timers.add(self._begin_some, self._late.added)
 
     def _begin_some(self) -> float:
         """Starts handovers, up to the limits on their number and their bytes. Returns the time at which to call this method

@@ -32,7 +32,7 @@ from ringwise.core.leases.fence import Fences
 from ringwise.core.leases.granter import EVICTED
 from ringwise.core.leases.poll import Polls
 from ringwise.core.local.eviction import Eviction
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.linearizable_flag import converted, has_expired, without_expired
 from ringwise.core.operations.strings import DELETE_KEY
 from ringwise.core.operations.working_copy import WorkingCopy
@@ -60,7 +60,7 @@ class _HintQuestion(Request):
             self.then()
 
 
-class LeasedKeys(NodeProtocol):
+class LeasedKeys:
     """Reads the keys whose lease this node holds, and makes the working copies on which *steps* (updates, MULTIs or scripts)
     run.
 
@@ -84,7 +84,16 @@ class LeasedKeys(NodeProtocol):
         copying: Copying,
         linearizable: LinearizableKeys,
     ) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._dots = shared.dots
+        self._clock = shared.clock
+        self._now = shared.now
+        self._config = shared.config
+        self._long_steps = shared.long_steps
         self._reads = reads
         self._eviction = eviction
         self.writes = writes
@@ -213,7 +222,7 @@ class LeasedKeys(NodeProtocol):
         """Returns the age of the lease as a fraction of the request timeout. If a long-running step has occupied the lease's
         slot meanwhile, the age counts from that step instead of from the request for the lease.
         """
-        return (self._now.now_ms - self._long_steps.since_ms(lease.slot, lease.began_ms)) / self._timeout_ms
+        return (self._now.now_ms - self._long_steps.since_ms(lease.slot, lease.began_ms)) / self._peers.timeout_ms
 
     def working_copy_of(self, key: LeasedKey, record: bytes, is_merged: bool, lease: Lease) -> WorkingCopy:
         """Returns a working copy of `record`, on which the steps can run.

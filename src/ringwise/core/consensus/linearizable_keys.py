@@ -25,7 +25,7 @@ from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling
 from ringwise.core.errors import Busy, Failure, NoMajority, ReadNotAnswered, UnknownOutcome, as_unknown
 from ringwise.core.fibers import Work
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.strings import write_arguments
 from ringwise.core.operations.table import MARK, Step, step_of
 from ringwise.core.replication.routes import Run
@@ -44,7 +44,7 @@ class Reads(Protocol):
     ) -> None: ...
 
 
-class LinearizableKeys(NodeProtocol):
+class LinearizableKeys:
     """Serves plain reads and writes of linearizable keys.
 
     Each write runs as an *agreed step*: an update under the key's lease, whose change the owners accept by Paxos. A `sink` is
@@ -58,7 +58,13 @@ class LinearizableKeys(NodeProtocol):
     run: Run
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._now = shared.now
+        self._timers = shared.timers
+        self._long_steps = shared.long_steps
         self.writing: dict[bytes, _Written] = {}  # by row key: the last write of this node that has become a step (B1)
 
     def write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int, bucket: Bucket | None) -> None:
@@ -125,7 +131,7 @@ class LinearizableKeys(NodeProtocol):
         Another try can succeed, because an owner may only have been busy fetching a large collection (V4).
         """
         replicas = self._topology.in_scope(self._topology.owner_set[slot], level.read_scope)
-        has_time = self._now.now_ms < self._long_steps.since_ms(slot, began_ms) + self._timeout_ms
+        has_time = self._now.now_ms < self._long_steps.since_ms(slot, began_ms) + self._peers.timeout_ms
         if is_worth := has_time and replicas.is_majority([*filter(self._peers.is_up, replicas.writers)]):
             self._timers.after(0, read)
         return is_worth

@@ -25,7 +25,7 @@ from ringwise.core.consistency import EACH, EACH_QUORUM, LOCAL, LOCAL_STRONG, ST
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.jobs.job import Job, never
 from ringwise.core.leases.granter import Granter
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId, Settled, SettledStep, StepVote
 from ringwise.core.timers import SOON
 
@@ -50,7 +50,7 @@ class _Notice(NamedTuple):
 _Notices: TypeAlias = defaultdict[NodeId, list[_Notice]]  # by owner
 
 
-class Settling(NodeProtocol):
+class Settling:
     """Cleans up the Paxos state that *steps* (updates, MULTIs or scripts) have left on idle groups of keys at this owner.
 
     A step is *open* from its prepare until it is *settled*, which means that a majority has stored its changes as ordinary
@@ -69,7 +69,15 @@ class Settling(NodeProtocol):
         pause: StepPause,
         finish: Callable[[bytes, Level, Bucket], None],
     ) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._now = shared.now
+        self._timers = shared.timers
+        self._config = shared.config
         self._acceptor = acceptor
         self._granter = granter
         self._pause = pause
@@ -96,7 +104,7 @@ class Settling(NodeProtocol):
 
     def _go_on(self) -> float:
         acceptor = self._acceptor
-        timeout_ms = self._timeout_ms
+        timeout_ms = self._peers.timeout_ms
         if not acceptor.is_loaded:
             acceptor.load()
             return SOON
@@ -122,12 +130,12 @@ class Settling(NodeProtocol):
         acceptor = self._acceptor
         now_ms = self._now.now_ms
         count = 0
-        over_ms = min(now_ms - self._timeout_ms * FORGET_SHARE, next(iter(acceptor.checks.values()), inf))
+        over_ms = min(now_ms - self._peers.timeout_ms * FORGET_SHARE, next(iter(acceptor.checks.values()), inf))
         settled = acceptor.joint.to_forget
         while settled and settled[0].used_ms < over_ms and count < CHECKED_MAX:
             count += len(settled[0].groups)
             acceptor.forget_all(settled.popleft())
-        idle = (each for each in acceptor.joint.by_ballot.values() if each.used_ms <= now_ms - self._timeout_ms)
+        idle = (each for each in acceptor.joint.by_ballot.values() if each.used_ms <= now_ms - self._peers.timeout_ms)
         if (vote := next(idle, None)) is not None:
             acceptor.take_apart(vote)
         return count >= CHECKED_MAX or vote is not None
@@ -156,8 +164,8 @@ class Settling(NodeProtocol):
         acceptor = self._acceptor
         blocked = 0
         notices: _Notices = defaultdict(list)
-        idle_ms = self._now.now_ms - self._timeout_ms
-        over_ms = self._now.now_ms - self._timeout_ms * FORGET_SHARE
+        idle_ms = self._now.now_ms - self._peers.timeout_ms
+        over_ms = self._now.now_ms - self._peers.timeout_ms * FORGET_SHARE
         count = min(CHECKED_MAX, len(acceptor.to_check))
         checked_ms = next(iter(acceptor.checks.values()), inf)
         for _ in range(count):

@@ -25,7 +25,7 @@ from ringwise.core.consistency import Level
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.leases.acquirer import Leases
 from ringwise.core.leases.poll import Poll, Polls
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Row, encode_rows
 from ringwise.core.peers.link import Link
@@ -50,13 +50,14 @@ def _no_patience() -> float:
     return 0.0
 
 
-class Rounds(NodeProtocol):
+class Rounds:
     """What the Paxos rounds of a node share. A *step* is an update, a MULTI or a script that the owners agree on in such
     rounds.
     """
 
     def __init__(self, shared: SharedState, polls: Polls, acceptor: StepAcceptor, leases: Leases) -> None:
-        super().__init__(shared)
+        self._topology = shared.topology
+        self._live = shared.buckets.live
         self.polls = polls
         self.acceptor = acceptor
         self._leases = leases

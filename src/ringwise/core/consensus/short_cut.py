@@ -12,7 +12,7 @@ from ringwise.core.consensus.read_set import CHANGES_BYTES_MAX
 from ringwise.core.consensus.step_records import size_of_change
 from ringwise.core.errors import Abandoned, Failure, Interrupted
 from ringwise.core.fibers import Fiber
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.group import OutOfReach
 from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
 from ringwise.core.operations.working_copy import WorkingCopy
@@ -29,13 +29,13 @@ def needs_fiber(queue: KeyQueue, record: bytes) -> bool:
     return type(record) is not bytes
 
 
-class ShortCut(NodeProtocol):
+class ShortCut:
     """Runs *steps* (updates, MULTIs or scripts) directly on one key. If that is not enough, it hands them to a *proposer*
     (proposer.py), which can use several keys and runs the full Paxos protocol.
     """
 
     def __init__(self, shared: SharedState, proposers: Proposers) -> None:
-        super().__init__(shared)
+        self._conditions = shared.conditions
         self._proposers = proposers
 
     def run_steps(self, queue: KeyQueue, working_copy: WorkingCopy, fiber: Fiber | None) -> bytes | None:

@@ -6,18 +6,22 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.key_queue import Waiting
 from ringwise.core.consensus.linearizable_keys import LinearizableKeys
 from ringwise.core.consistency import LINEARIZABLE, SYNCED, SYNCED_IN_EACH, with_sync
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.table import COMMANDS, Step
 from ringwise.core.replication.forwarding import DEADLINE_TIMEOUTS
 from ringwise.core.replication.shown import Shown
 from ringwise.core.sink import Sink
 
 
-class StepTerms(NodeProtocol):
+class StepTerms:
     """Decides the consistency level and the deadline of a *step*, which is an update, a MULTI or a script."""
 
     def __init__(self, shared: SharedState, linearizable: LinearizableKeys) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
+        self._now = shared.now
+        self._long_steps = shared.long_steps
         self._linearizable = linearizable
 
     def shown(self, step: Step, sink: Sink) -> Sink:
@@ -53,7 +57,7 @@ class StepTerms(NodeProtocol):
         The deadline is extended if this node is slow (B3), if a long-running step has occupied the slot (B6), or if the step
         has waited for another node's lease.
         """
-        timeout_ms = self._timeout_ms
+        timeout_ms = self._peers.timeout_ms
         since_ms = self._long_steps.since_ms(slot, waiting.arrived_ms)
         # The other leaseholder may have renewed its lease after this step arrived, and then stopped.
         if waiting.was_queued and not waiting.sink.is_forwarded():

@@ -8,7 +8,7 @@ from functools import partial
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import HINTS, POSITION_BITS
 from ringwise.core.data.record import CHECKSUM
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.local.step_rows import (
     JOINT,
     STEPS,
@@ -24,7 +24,7 @@ LOAD_TRIES_MAX = 20
 GROUPS_AT_ONCE = 256  # So many take a few milliseconds.
 
 
-class VoteLoader(NodeProtocol):
+class VoteLoader:
     """Loads this node's logged votes after a start, and calls `then` at the end.
 
     A vote is what this node has promised and accepted in one *lane*, which is the series of Paxos ballots of one group of
@@ -35,7 +35,9 @@ class VoteLoader(NodeProtocol):
     def __init__(
         self, shared: SharedState, restore: Callable[[bytes, StoredStep, bytes], None], then: Callable[[], None]
     ) -> None:
-        super().__init__(shared)
+        self._store = shared.store
+        self._timers = shared.timers
+        self._journal = shared.journal
         self._slot = slot_of(STEPS)  # The rows of votes lie in this slot.
         self._end = self._slot + 1 << POSITION_BITS
         self._restore = restore

@@ -35,7 +35,7 @@ from ringwise.core.data.ballots import NO_BALLOT, ballot_of, node_in, stamp_of
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.leases.granter import Granter
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.local.step_rows import JOINT, STEPS, StoredStep, encode_row, row_key_of
 from ringwise.core.peers.chunks import Chunk, Row, decode_chunk, encode_chunk, has_several_rows, row_keys_in
 from ringwise.core.peers.messages import (
@@ -111,7 +111,7 @@ class _AllNames:
         return True
 
 
-class VoteTable(NodeProtocol):
+class VoteTable:
     """The part of `StepAcceptor` that remembers and logs its Paxos promises and accepts, its *votes*, for each group of keys.
 
     A *step* is an update, a MULTI or a script. It is *open* from its prepare until it is *settled*, which means that a
@@ -123,7 +123,19 @@ class VoteTable(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, granter: Granter) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._dots = shared.dots
+        self._clock = shared.clock
+        self._now = shared.now
+        self._turn = shared.turn
+        self._config = shared.config
+        self._rng = shared.rng
+        self._journal = shared.journal
+        self._pending_groups = shared.pending_rows.groups
         self._slot = slot_of(STEPS)  # The rows of votes lie in this slot.
         self.granter = granter
         self.groups: dict[bytes, GroupVotes] = {}  # by lane

@@ -21,7 +21,7 @@ from math import inf
 from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import LOCAL, Level
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import BarrierReply, BarrierRequest, NodeId, encode
 from ringwise.core.replication.writes.batch import WriteRequest
@@ -56,7 +56,7 @@ class _Question:
     last_id: int = 0  # The answer waits for this node's requests with a smaller id.
 
 
-class WriteBarriers(NodeProtocol):
+class WriteBarriers:
     """Sends the write barriers of this node, and answers those of others.
 
     A *write barrier* is a request that precedes an update. In its answer, an owner confirms that the asking node has all that
@@ -67,7 +67,13 @@ class WriteBarriers(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, floors: dict[int, int]) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._clock = shared.clock
+        self._now = shared.now
+        self._timers = shared.timers
+        self._turn = shared.turn
+        self._config = shared.config
         self._floors = floors
         self.is_on = False  # whether writes may end out of sight
         self._doubted_ms = -inf  # when a member was last down; infinity while one is
@@ -129,7 +135,9 @@ class WriteBarriers(NodeProtocol):
         If an owner stays silent, timestamps alone decide whether its SETs come before or after the update (V5).
         """
         for owner in sorted(barrier.missing):
-            if self._now.now_ms < (due_ms := self._silent_ms.get(owner, barrier.started_ms) + self._hedge_ms([owner])):
+            if self._now.now_ms < (
+                due_ms := self._silent_ms.get(owner, barrier.started_ms) + self._peers.hedge_ms([owner])
+            ):
                 return due_ms
         del self._sent[barrier.id]
         barrier.is_over = True
@@ -189,4 +197,4 @@ class WriteBarriers(NodeProtocol):
         if may_answer:
             self._peers.post(question.link, encode(BarrierReply(question.message.id)))
             return True
-        return self._now.now_ms - question.arrived_ms > self._hedge_ms([peer])
+        return self._now.now_ms - question.arrived_ms > self._peers.hedge_ms([peer])

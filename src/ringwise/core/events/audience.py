@@ -13,7 +13,7 @@ from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.events.setting import published_by
-from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.local.shared_state import SharedState, TopologyChange
 from ringwise.core.pubsub.broker import Broker
 from ringwise.core.replication.forwarding import Forwarding
 from ringwise.core.timers import SOON
@@ -24,7 +24,7 @@ LINGER_MS = 10_000.0  # subscribers that reconnect, or come and go, do not switc
 REVIEW_MS = 250.0
 
 
-class Audience(NodeProtocol):
+class Audience:
     """Switches key events (Redis's keyspace notifications) on for the buckets that may have a subscriber, and off for the
     others.
 
@@ -35,7 +35,11 @@ class Audience(NodeProtocol):
     def __init__(
         self, shared: SharedState, broker: Broker, forwarding: Forwarding, updates: Updates, changed: Callable[[], None]
     ) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._now = shared.now
+        self._loader = shared.loader
         self.ending: set[Bucket] = set()
         self.last_load = 0  # the number of the last load from disk that began before a bucket got events
         self._broker = broker
@@ -48,10 +52,10 @@ class Audience(NodeProtocol):
         for bucket in self._buckets:  # a node that starts knows no subscription yet
             bucket.has_events = self._is_set
         broker.subscriptions.on_listener = self._add_heard
-        self._hold_timer = self._timers.add(self._hold_broker)
+        self._hold_timer = shared.timers.add(self._hold_broker)
         self._review_ms = 0.0
         self._reviewed = -1, 0  # the changes of the subscriptions, and the epoch
-        self._timers.add(self._review, broker.subscriptions.changed)
+        shared.timers.add(self._review, broker.subscriptions.changed)
 
     def apply_topology(self, change: TopologyChange) -> None:
         self._is_set = bool(published_by(self._topology.document))
@@ -92,7 +96,7 @@ class Audience(NodeProtocol):
         for _ in range(GENERATIONS):
             request = self._peers.last_id
             load = self._loader.last_load
-            while self._now.now_ms < since_ms + self._timeout_ms / 2 and (
+            while self._now.now_ms < since_ms + self._peers.timeout_ms / 2 and (
                 self._peers.has_pending(request)
                 or self._loader.has_pending(load)
                 or self._updates.leaseholder.has_step_from(since_ms)
@@ -126,7 +130,7 @@ class Audience(NodeProtocol):
         self._unheard_ms = since_ms = {bucket: before.get(bucket, now_ms) for bucket in unheard}
         self.ending = {bucket for bucket in unheard if now_ms >= since_ms[bucket] + LINGER_MS}
         # For a request timeout, a weak read still asks the owner that has coordinated a change.
-        due = [bucket for bucket in unheard if now_ms >= since_ms[bucket] + LINGER_MS + self._timeout_ms]
+        due = [bucket for bucket in unheard if now_ms >= since_ms[bucket] + LINGER_MS + self._peers.timeout_ms]
         self._end([bucket for bucket in due if not self._forwarding.has_own_keys(bucket)])
         return min(since_ms.values(), default=inf) + LINGER_MS
 

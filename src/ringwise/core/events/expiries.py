@@ -23,7 +23,7 @@ from ringwise.core.data.merging.field_times import Expired, field_expires_betwee
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.events.expiry_reads import ExpiryReads
 from ringwise.core.events.known_expiries import KnownExpiries
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.timers import Timer
 
@@ -56,7 +56,7 @@ def bucket_of(shared: SharedState, row_key: bytes) -> Bucket | None:
     )
 
 
-class ExpiryEvents(NodeProtocol):
+class ExpiryEvents:
     """Decides whether and when this node publishes events for the expired keys and fields that it finds.
 
     The object exists only while expiry events are on. Every owner of a key finds its expiry, and the first live owner
@@ -76,7 +76,10 @@ class ExpiryEvents(NodeProtocol):
         away_ms: dict[NodeId, int],
         timer: Timer,
     ) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._now = shared.now
         self.known = KnownExpiries()
         self._timer = timer
         self._down: list[NodeId] = []  # the members that were down at the last run of `go_on`

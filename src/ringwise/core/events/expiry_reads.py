@@ -15,7 +15,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import STRONG
 from ringwise.core.errors import Failure
 from ringwise.core.leases.granter import Granter
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.sink import OUTLINE, Sink
@@ -41,7 +41,7 @@ class _Reader(Sink):
         self.then(None)
 
 
-class ExpiryReads(NodeProtocol):
+class ExpiryReads:
     """Makes the reads that confirm the expiry of a key before its event is published.
 
     A *step* is one update or script that runs under a lease on the key. It judges expiry by the time at which it began, so it
@@ -49,7 +49,9 @@ class ExpiryReads(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, reads: ReadCoordinator, updates: Updates, granter: Granter) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._now = shared.now
         self._reads = reads
         self._updates = updates
         self._leased = granter.names
@@ -61,7 +63,9 @@ class ExpiryReads(NodeProtocol):
         key's hash slot (B6).
         """
         busy_ms = self._shared.long_steps.since_ms(bucket.slot_of(key), -inf)
-        return busy_ms > self._now.now_ms - self._timeout_ms or bucket.row_key(bucket.group_of(key)) in self._leased
+        return (
+            busy_ms > self._now.now_ms - self._peers.timeout_ms or bucket.row_key(bucket.group_of(key)) in self._leased
+        )
 
     def read(self, bucket: Bucket, key: bytes, then: Then) -> None:
         """Reads the key from a majority of its owners, after any step that may be under way on the key.

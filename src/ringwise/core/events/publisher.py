@@ -26,7 +26,7 @@ from ringwise.core.events.expiries import Expiry, ExpiryEvents, bucket_of
 from ringwise.core.events.expiry_reads import ExpiryReads
 from ringwise.core.events.kinds import DEL, EVICTED, EXPIRED, FIELDS_EXPIRED, KEY_MISS, MOVE_FROM, MOVE_TO, Event, Look
 from ringwise.core.events.setting import BY_EVENT, BY_KEY, published_by
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import KeyEvent, NodeId
 from ringwise.core.pubsub.broker import Broker
 from ringwise.core.sink import NULL_SINK, Sink
@@ -156,7 +156,7 @@ class Announcement(Sink):
         self._sink.failed(index, error)
 
 
-class KeyEvents(NodeProtocol):
+class KeyEvents:
     """Queues the keyspace notifications (*key events*) of the changes that this node coordinates. Publishes the events in
     order, once their changes are acknowledged.
 
@@ -164,7 +164,12 @@ class KeyEvents(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, broker: Broker, reads: ExpiryReads, started_ms: int) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._now = shared.now
+        self._turn = shared.turn
         self.letters: frozenset[str] = frozenset()  # of the setting, while any bucket has events
         self.tells_misses = False
         self._publish = broker.publish
@@ -176,8 +181,8 @@ class KeyEvents(NodeProtocol):
         self._move_ms = inf  # until when the first `move_to` waits
         self.expiries: ExpiryEvents | None = None  # while they are published
         self._away_ms: dict[NodeId, int] = {}  # as in `expiries`; it outlasts a time without subscribers
-        self._move_timer = self._timers.add(self._end_moves)
-        self._expiry_timer = self._timers.add(self._confirm_expiries)
+        self._move_timer = shared.timers.add(self._end_moves)
+        self._expiry_timer = shared.timers.add(self._confirm_expiries)
         self.apply_setting(started_ms)
         self._turn.on(turn_end.KEY_EVENTS, self.end_turn)
 
@@ -247,7 +252,7 @@ class KeyEvents(NodeProtocol):
         if announcement.events and self.letters:
             self.queue.setdefault(announcement)
             if announcement.events[-1][1] == MOVE_TO:
-                announcement.waits_until_ms = self._now.now_ms + MOVE_TIMEOUTS * self._timeout_ms
+                announcement.waits_until_ms = self._now.now_ms + MOVE_TIMEOUTS * self._peers.timeout_ms
 
     def drop(self, announcement: Announcement) -> None:
         self.queue.pop(announcement, None)

@@ -25,7 +25,7 @@ from ringwise.core.data.record import Sibling, head_of
 from ringwise.core.events.audience import Audience
 from ringwise.core.events.kinds import DEL, EXPIRE, KINDS, NEW, OF_OPERATIONS, Look
 from ringwise.core.events.publisher import Announcement, KeyEvents
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.group import WideStep
 from ringwise.core.operations.receipt import StepWithReceipt
 from ringwise.core.operations.table import COMMANDS, Step, step_of
@@ -59,7 +59,7 @@ class _AnnouncedOperation(Step, kw_only=True):
         return outcome
 
 
-class EventRoutes(NodeProtocol):
+class EventRoutes:
     """Fills `routes` with the functions through which this node runs changes. A change is a plain write or a *step*, which is
     a read-modify-write, a MULTI or a script.
 
@@ -78,7 +78,14 @@ class EventRoutes(NodeProtocol):
         updates: Updates,
         linearizable: LinearizableKeys,
     ) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
+        self._clock = shared.clock
+        self._now = shared.now
+        self._loader = shared.loader
+        self._locked = shared.locked
         self._events = events
         self._audience = audience
         self._forwarding = forwarding

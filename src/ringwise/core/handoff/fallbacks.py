@@ -22,7 +22,7 @@ from ringwise.core.cluster.machines import Machine, failure_domain, machine_of
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of, successors
 from ringwise.core.handoff.hints import HintedHandoff
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import OWNER_IS_UP, FallbackRead, NodeId, ReadReply, encode
 from ringwise.core.peers.silence import SilentPeers
@@ -30,7 +30,7 @@ from ringwise.core.peers.silence import SilentPeers
 FULL_MS = 1_000.0  # for so long, a node without room for hints is not asked again
 
 
-class Fallbacks(NodeProtocol):
+class Fallbacks:
     """Chooses the *fallback nodes* of a sloppy quorum, which take the place of owners that are down. Counts how often they
     were needed.
 
@@ -39,7 +39,9 @@ class Fallbacks(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, hints: HintedHandoff, silent_peers: SilentPeers) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._now = shared.now
         self._hints = hints
         self._silent_peers = silent_peers
         self._epoch = 0

@@ -21,20 +21,23 @@ from ringwise.core.errors import FlushNeedsMembers
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.jobs.job import Job, never
 from ringwise.core.jobs.question import PeerQuestion
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId, ReadReply
 from ringwise.core.peers.requests import QUIET_SHARE
 from ringwise.core.peers.silence import probe
 
 
-class FlushGuard(NodeProtocol):
+class FlushGuard:
     """Tells whether some members could acknowledge a write by themselves, and asks the members before a flush.
 
     In all methods, `quorums` is a result of the method `quorums_of`.
     """
 
     def __init__(self, shared: SharedState, fallbacks: Fallbacks) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._now = shared.now
         self._fallbacks = fallbacks
 
     def quorums_of(self, buckets: Iterable[Bucket]) -> set[Replicas]:
@@ -75,7 +78,7 @@ class FlushGuard(NodeProtocol):
 
     def _find_silent(self, job: Job, quorums: Collection[Replicas]) -> list[NodeId]:
         """Returns the members that do not answer in time, or an empty list if these could not acknowledge a write."""
-        timeout_ms = self._timeout_ms
+        timeout_ms = self._peers.timeout_ms
         deadline_ms = self._now.now_ms + timeout_ms
         questions: list[PeerQuestion[ReadReply]] = []
 

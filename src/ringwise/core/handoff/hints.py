@@ -52,7 +52,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.local.eviction_marks import MARKS
 from ringwise.core.local.late_writes import LATE
-from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.local.shared_state import SharedState, TopologyChange
 from ringwise.core.local.step_rows import STEPS
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Row, encode_offers
@@ -122,7 +122,7 @@ class Handover(Request):
     forgotten = lost
 
 
-class HintedHandoff(NodeProtocol):
+class HintedHandoff:
     """Keeps a hint for each write that an owner has missed. When the owner is back, sends it the current record of each
     hinted key. Each such message is a *handover*.
 
@@ -134,7 +134,20 @@ class HintedHandoff(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._dots = shared.dots
+        self._clock = shared.clock
+        self._now = shared.now
+        self._turn = shared.turn
+        self._config = shared.config
+        self._rng = shared.rng
+        self._conditions = shared.conditions
+        self._journal = shared.journal
+        self._loader = shared.loader
         self._owners: dict[NodeId, OwnerHints] = {}  # by target
         self._late = shared.late_writes
         self._sequence = 0
@@ -160,7 +173,7 @@ class HintedHandoff(NodeProtocol):
         self.sent_again = 0
         self.dropped = 0
         self.unreadable = 0  # slots whose hints the disk does not give back
-        self._timer = self._timers.add(self._go_on)
+        self._timer = shared.timers.add(self._go_on)
         self._turn.on(turn_end.UNNEEDED_COPIES, self.drop_copies)
 
     @property

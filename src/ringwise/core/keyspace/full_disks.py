@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from ringwise.core.consistency import LOCAL
 from ringwise.core.keyspace.quotas import Quotas
-from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.local.shared_state import SharedState, TopologyChange
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import DiskReport, NodeId
 
@@ -66,7 +66,7 @@ def lack_room(owners: Collection[NodeId], levels: Mapping[NodeId, int]) -> bool:
     return FULL in found and 2 * found.count(AMPLE) <= len(found)
 
 
-class FullDisks(NodeProtocol):
+class FullDisks:
     """Exchanges reports with the other members on how full their disks are. Tells `Quotas` which buckets must refuse new data
     for lack of space.
 
@@ -75,7 +75,11 @@ class FullDisks(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, quotas: Quotas) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._now = shared.now
+        self._conditions = shared.conditions
         self.level = AMPLE
         self.space = Space(0, 0, 0)  # It includes the other members on this file system.
         self.refuses_growth = False  # It does so in at least one bucket.

@@ -24,7 +24,7 @@ from ringwise.core.jobs.job import Job, never
 from ringwise.core.jobs.question import Question
 from ringwise.core.keyspace.census import Census, Report, Sample, samples_of
 from ringwise.core.local.counts import Counts, total
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import KeyCounts, NodeId
 from ringwise.core.slices import PACED_AT_ONCE
@@ -50,13 +50,18 @@ class BucketKeys(NamedTuple):
     size_bytes: int = 0  # of one copy of their records
 
 
-class KeyCounter(NodeProtocol):
+class KeyCounter:
     """Counts the keys of buckets in the whole cluster for this node's clients. Also counts this node's own keys when other
     nodes ask.
     """
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._buckets = shared.buckets
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._now = shared.now
         self.buckets: dict[int, BucketKeys] = {}  # of the last `update`, by number, without empty ones
         self.record_bytes = 0  # the mean size of a record then
         self._updated_ms = -FRESH_MS
@@ -164,7 +169,7 @@ class KeyCounter(NodeProtocol):
         self._reporter.report(buckets, question.epoch, question.waits, reply)
 
 
-class _Count(NodeProtocol):
+class _Count:
     """Asks the owners of some buckets to count their keys, and adds their reports to its `census`.
 
     Slots with the same *set* of owners are counted together. A set is *settled* when enough of its owners have reported, and
@@ -185,8 +190,9 @@ class _Count(NodeProtocol):
         `agreeing` is a read quorum, like R: so many owners of each set must report matching counts. If it is None, a majority
         of each set must report, and their counts may differ.
         """
-        super().__init__(shared)
-        topology = self._topology
+        self._peers = shared.peers
+        self._now = shared.now
+        topology = shared.topology
         self._reporter = reporter
         self._job = job
         self._counted_buckets = buckets
@@ -300,13 +306,17 @@ class _Count(NodeProtocol):
         return found
 
 
-class _Reporter(NodeProtocol):
+class _Reporter:
     """Counts the keys that this node stores, for a node that adds up the counts of the whole cluster. The counting runs as a
     background job, in small portions.
     """
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
+        self._now = shared.now
         self._under_way = 0
 
     def report(self, buckets: list[Bucket], epoch: int, waits: bool, done: Callable[[Report], None]) -> None:

@@ -13,20 +13,26 @@ from ringwise.core.data.keys import KEY_AT, POSITION_BITS, USUAL_KEY_BYTES
 from ringwise.core.glob import EVERY_KEY, matcher
 from ringwise.core.keyspace.verdicts import Names, verdict_on
 from ringwise.core.local.pending_rows import keys_in
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import ScanReply, encode
 from ringwise.core.slices import paced
 
 
-class KeyLister(NodeProtocol):
+class KeyLister:
     """Lists the keys of this node, for its own scans and for those that other nodes coordinate."""
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._store = shared.store
+        self._now = shared.now
+        self._pending_groups = shared.pending_rows.groups
         # As many names as fit into a frame. The store ends a page of long ones earlier.
-        self.count_max = max(1, self._config.frame_bytes_max // (USUAL_KEY_BYTES + 8))
+        self.count_max = max(1, shared.config.frame_bytes_max // (USUAL_KEY_BYTES + 8))
 
     def name_keys(self, link: Link, message: messages.Scan) -> None:
         """Answers another node's Scan message with this node's keys in the requested range, including deleted keys.

@@ -18,7 +18,7 @@ from ringwise.core.jobs.job import Job
 from ringwise.core.jobs.question import Question
 from ringwise.core.keyspace.key_lister import KeyLister
 from ringwise.core.keyspace.verdicts import ByOwner, DeadCopies
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import OVERLOADED, NodeId, Scan, ScanReply
 
 # An owner is a straggler if all other answers reach so many times as far, because they skip slots that it cannot skip yet.
@@ -81,7 +81,7 @@ class Listings:
         return self.dead.slots_in_doubt(self._slot_of, self.end)
 
 
-class NameRound(NodeProtocol):
+class NameRound:
     """Asks owners to list their keys for one page of a scan, until enough owners have answered for every slot.
 
     Each `Need` names the owners of some slots, and says how many of them have to answer. A *question* is the request to one
@@ -99,7 +99,12 @@ class NameRound(NodeProtocol):
         rotation: int,
     ) -> None:
         """Prepares a round that sends `message` to owners. `rotation` chooses among owners that are equally near."""
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._live = shared.buckets.live
+        self._now = shared.now
+        self._config = shared.config
         self._job = job
         self._lister = lister
         self._message = message
@@ -188,7 +193,7 @@ class NameRound(NodeProtocol):
         candidates = [owner for owner in self._peers.up(owners) if owner not in self._asked]
         shift = self._rotation % len(candidates) if candidates else 0
         count = 0
-        for owner in self._nearest(candidates[shift:] + candidates[:shift]):
+        for owner in self._peers.nearest(candidates[shift:] + candidates[:shift]):
             if count == missing:
                 break
             question = self._job.ask_on_same_topology(owner, self._message, ScanReply)

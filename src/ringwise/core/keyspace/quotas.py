@@ -14,7 +14,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.keyspace.key_counts import KeyCounter
 from ringwise.core.local.counts import Counts
-from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.local.shared_state import SharedState, TopologyChange
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import BucketFull
 
@@ -24,11 +24,15 @@ COUNTS_IN_A_ROUND = 20  # reach all buckets, so that none waits longer. With mor
 BYTES_PER_MS = 50_000  # that a bucket is taken to grow meanwhile
 
 
-class Quotas(NodeProtocol):
+class Quotas:
     """Marks a bucket as full, so that it refuses growth, when it has reached its quota or its owners' disks are full."""
 
     def __init__(self, shared: SharedState, counter: KeyCounter) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._now = shared.now
+        self._conditions = shared.conditions
         self.full: set[Bucket] = set()
         self._over_quota: set[Bucket] = set()
         self._lacking_disk: set[Bucket] = set()
@@ -37,7 +41,7 @@ class Quotas(NodeProtocol):
         self._due_ms: dict[Bucket, float] = {}  # in the order of their last counts
         self._next_ms = 0.0
         self.apply_topology(TopologyChange(frozenset(), False))
-        self._timer = self._timers.add(self._count_next)
+        self._timer = shared.timers.add(self._count_next)
 
     def apply_topology(self, change: TopologyChange) -> None:
         """Takes the buckets' quotas from a new topology. A bucket that was emptied, or whose quota has changed, counts as

@@ -42,7 +42,7 @@ from ringwise.core.jobs.job import Job, never
 from ringwise.core.keyspace.key_lister import KeyLister
 from ringwise.core.keyspace.name_round import Listings, NameRound, Need
 from ringwise.core.keyspace.verdicts import Names, agreed
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId, Scan
 from ringwise.core.replication.reads.pending import waits_for_transactions
 from ringwise.core.replication.reads.read import ReadCoordinator
@@ -84,11 +84,12 @@ class _Query(NamedTuple):
     is_judged: bool  # The owners add their verdicts, so that a key on which they agree needs no read.
 
 
-class ScanCoordinator(NodeProtocol):
+class ScanCoordinator:
     """Coordinates scans, on any node."""
 
     def __init__(self, shared: SharedState, forming: Forming, reads: ReadCoordinator) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._buckets = shared.buckets
         self._forming = forming
         self._reads = reads
         self.lister = KeyLister(shared)
@@ -134,7 +135,7 @@ class ScanCoordinator(NodeProtocol):
         done(outcome)
 
 
-class _NameFinder(NodeProtocol):
+class _NameFinder:
     """Asks the owners which keys they have for one page of a scan.
 
     A *round* asks a quorum of the owners of each slot, and one round is usually enough. The page ends where the shortest of
@@ -142,12 +143,16 @@ class _NameFinder(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, job: Job, query: _Query, lister: KeyLister, rotation: int) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._now = shared.now
+        self._config = shared.config
         self._job = job
         self._query = query
         self._lister = lister
         self._rotation = rotation
-        self._deadline_ms = self._now.now_ms + self._timeout_ms
+        self._deadline_ms = self._now.now_ms + self._peers.timeout_ms
         self._unskipped: list[int] = []  # Owners have to name the dead keys of these slots.
 
     def find(self) -> Listings:
@@ -226,12 +231,12 @@ class _NameFinder(NodeProtocol):
         Returns None if the round fails or the topology changes. The caller then has to ask again, with `straggler` included.
         After a failure, that next round gets a whole new timeout.
         """
-        self._deadline_ms = self._now.now_ms + self._timeout_ms
+        self._deadline_ms = self._now.now_ms + self._peers.timeout_ms
         try:
             # If there is no other owner to hedge with, the straggler is the last one.
             return self._ask(end, _without(straggler, needs), delay_ms, must_hedge=True)
         except Failure:
-            self._deadline_ms = self._now.now_ms + self._timeout_ms
+            self._deadline_ms = self._now.now_ms + self._peers.timeout_ms
             return None
 
 
@@ -239,7 +244,7 @@ def _without(node: NodeId, needs: list[Need]) -> list[Need]:
     return [Need(tuple(owner for owner in owners if owner != node), answers) for owners, answers in needs]
 
 
-class _PageReader(NodeProtocol):
+class _PageReader:
     """Builds one page of a scan from the keys that the owners have listed.
 
     The lists may include deleted keys. So each key is read, unless the owners agree that it exists and the client wants no
@@ -249,7 +254,8 @@ class _PageReader(NodeProtocol):
     def __init__(
         self, shared: SharedState, job: Job, query: _Query, reads: ReadCoordinator, listings: Listings
     ) -> None:
-        super().__init__(shared)
+        self._topology = shared.topology
+        self._now = shared.now
         self._job = job
         self._query = query
         self._reads = reads

@@ -24,7 +24,7 @@ from ringwise.core.consistency import EACH, MAJORITY, Level
 from ringwise.core.data.record import UNKNOWN
 from ringwise.core.errors import QuorumNotReached
 from ringwise.core.leases.granter import Granter
-from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.local.shared_state import SharedState, TopologyChange
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import (
@@ -299,7 +299,7 @@ def _fewest(me: NodeId, others: list[NodeId], are_enough: Callable[[Collection[N
     return chosen
 
 
-class Leases(NodeProtocol):
+class Leases:
     """Acquires, renews and releases the leases of this node.
 
     A lease lets one node at a time update a key or a group of keys. This node asks a majority of the owners, one after
@@ -311,7 +311,12 @@ class Leases(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, granter: Granter) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._clock = shared.clock
+        self._now = shared.now
+        self._turn = shared.turn
+        self._config = shared.config
         self._me = self._peers.me
         self._local = granter
         self.open: dict[NodeId, _Request] = {}  # the requests that this turn has not sent yet, by owner
@@ -325,8 +330,8 @@ class Leases(NodeProtocol):
         self._checked_ms = -1.0
         self._checked_epoch = 0
         self._unanswered: dict[int, _Request] = {}  # the sent requests that have no answer yet, by id
-        self._deadlines = self._timers.watch(self._unanswered, self._config.hedge_ms, self._check_owner)
-        self._timer = self._timers.add(self._renew_old)
+        self._deadlines = shared.timers.watch(self._unanswered, self._config.hedge_ms, self._check_owner)
+        self._timer = shared.timers.add(self._renew_old)
         self.before_release: dict[bytes, Callable[[], None]] = {}  # what to call before a lease is released, by row key
         self.without_majority = 0  # So many leases had no majority of the owners.
         self._turn.on(turn_end.LEASES, self.seal)
@@ -395,7 +400,7 @@ class Leases(NodeProtocol):
 
     def _best_first(self, replicas: Replicas) -> list[NodeId]:
         """Returns the other owners that are up, in the order in which to ask them: near before distant, and slow ones last."""
-        others = self._nearest(sorted(filter(replicas.may_be_needed, self._peers.up(replicas.writers))))
+        others = self._peers.nearest(sorted(filter(replicas.may_be_needed, self._peers.up(replicas.writers))))
         return sorted(others, key=lambda each: (self._topology.slow.get(each, 0), self._slow_ms.get(each, 0.0)))
 
     def _forget_old_choices(self) -> None:
@@ -620,7 +625,7 @@ class Leases(NodeProtocol):
         has succeeded.
         """
         for lease in self._wanted.values():
-            lease.has_lapsed |= self._now.now_ms - lease.renewed_ms > self._timeout_ms
+            lease.has_lapsed |= self._now.now_ms - lease.renewed_ms > self._peers.timeout_ms
 
     def link_down(self, peer: NodeId) -> None:
         self._begin_again([lease for lease in self._wanted.values() if peer in lease.owners])
@@ -637,7 +642,7 @@ class Leases(NodeProtocol):
         The silence that a lease tolerates doubles each time that the lease is cancelled in this way.
         """
         now_ms = self._now.now_ms
-        hedge_ms = self._hedge_ms([request.peer])
+        hedge_ms = self._peers.hedge_ms([request.peer])
         silent_ms = self._silent_ms(request)
         leases = [each for each in map(self._wanted.get, request.slots) if each and each.request is request]
         if not leases or request.id <= self._answered.get(request.peer, 0):
@@ -648,7 +653,7 @@ class Leases(NodeProtocol):
             for lease in late:
                 lease.tries += 1
             self._begin_again(late)
-        return now_ms + min(self._timeout_ms, hedge_ms * (1 << min(each.tries for each in leases)) - silent_ms)
+        return now_ms + min(self._peers.timeout_ms, hedge_ms * (1 << min(each.tries for each in leases)) - silent_ms)
 
     def _renew_old(self) -> float:
         """Renews or restarts each lease that has been pending for half a request timeout, before the grants that it already
@@ -670,8 +675,8 @@ class Leases(NodeProtocol):
                 due_ms = min(due_ms, lease.began_ms + half_ms)
                 break
             is_granted = any(owner != self._me for owner in lease.owners[: lease.asked - 1])
-            if not is_granted and now_ms < lease.began_ms + self._timeout_ms / 2:
-                due_ms = min(due_ms, lease.began_ms + self._timeout_ms / 2)
+            if not is_granted and now_ms < lease.began_ms + self._peers.timeout_ms / 2:
+                due_ms = min(due_ms, lease.began_ms + self._peers.timeout_ms / 2)
             elif lease.has_lapsed or (lease.request and self._silent_ms(lease.request)):
                 late.append(lease)
             else:

@@ -21,7 +21,7 @@ from ringwise.core.errors import Failure, Overtaken, UnknownOutcome
 from ringwise.core.leases.acquirer import Lease
 from ringwise.core.leases.granter import Granter
 from ringwise.core.leases.poll import Poll, Polls
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, ConfirmLease, ConfirmReply, encode
 
@@ -39,7 +39,7 @@ class _Write(NamedTuple):
     then: Then
 
 
-class Fences(NodeProtocol):
+class Fences:
     """Checks whether this node still held its lease on a key when its write under that lease was stored (R11).
 
     A lease lets one node at a time update a key, and is granted by a majority of the key's owners. If the lease was lost
@@ -48,11 +48,12 @@ class Fences(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, polls: Polls, local: Granter) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._now = shared.now
         self._polls = polls
         self._local = local
         self._awaiting: dict[Lease, _Write] = {}  # the writes that their granting owner has not acknowledged yet
-        self._deadlines = self._timers.watch(self._awaiting, self._config.hedge_ms, self._check_granter)
+        self._deadlines = shared.timers.watch(self._awaiting, shared.config.hedge_ms, self._check_granter)
 
     def check(self, lease: Lease, checksum: bytes, then: Then) -> None:
         """Finds out whether the lease has lasted until W owners stored the write with this checksum.
@@ -77,7 +78,7 @@ class Fences(NodeProtocol):
         That acknowledgement would show whether the lease has lasted. If it is overdue, this node stops waiting, and asks the
         owners directly.
         """
-        if self._now.now_ms < (due_ms := write.stored_ms + self._hedge_ms(write.lease.owners)):
+        if self._now.now_ms < (due_ms := write.stored_ms + self._peers.hedge_ms(write.lease.owners)):
             return due_ms
         write.lease.give_up_granter()
         return inf

@@ -29,7 +29,7 @@ from ringwise.core.data.merging.linearizable import is_linearizable, needs_conve
 from ringwise.core.data.merging.versions import max_stamp
 from ringwise.core.data.record import CHECKSUM, UNKNOWN
 from ringwise.core.local.eviction import Eviction
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import AcquireLease, ConfirmLease, ConfirmReply, Granted, NodeId, encode
@@ -94,7 +94,7 @@ class _Remote:
         self.granter.note_lapse(self)
 
 
-class Granter(NodeProtocol):
+class Granter:
     """Grants the leases of the keys that this node owns, and queues the coordinators (*askers*) that wait for them.
 
     A lease lets one node at a time update a key or a *group*, such as the keys with one hash tag. A lease's *name* is the row
@@ -111,9 +111,17 @@ class Granter(NodeProtocol):
     on_hidden_set: Callable[[int, bytes, bytes, bytes, int], None]
 
     def __init__(self, shared: SharedState, started_ms: int, eviction: Eviction) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._clock = shared.clock
+        self._now = shared.now
+        self._turn = shared.turn
+        self._config = shared.config
+        self._loader = shared.loader
         self._eviction = eviction
-        self.term = (started_ms << 20) + int.from_bytes(self._dots.prefix[-4:])  # unique to this run of the node
+        self.term = (started_ms << 20) + int.from_bytes(shared.dots.prefix[-4:])  # unique to this run of the node
         self._lapsed: dict[NodeId, _Remote] = {}  # the last request of each node that has lost a grant
         # By row key, the oldest first: who holds the lease, its slot, and when it was granted or renewed.
         self._leaseholders: dict[bytes, tuple[Asker, int, float]] = {}
@@ -132,7 +140,7 @@ class Granter(NodeProtocol):
         self._slow_sync_ms = -inf  # when a promise has last waited long for the disk
         self._lapsing = b""  # the name whose lease is just ending early
         self.open_groups: Container[bytes] = ()  # the names of the groups with an open step (consensus/vote_table.py)
-        self._timer = self._timers.add(self._expire)
+        self._timer = shared.timers.add(self._expire)
         self._untold: dict[_Remote, dict[bytes, int]] = {}  # the grants of this turn after a wait, with their slots
         self._turn.on(turn_end.GRANTS, self._tell_all)
 
@@ -153,7 +161,7 @@ class Granter(NodeProtocol):
         if (known := self._sets.get(row_key)) is None or max_stamp(known[0]) <= max_stamp(record):
             self._sets.pop(row_key, None)
             self._sets[row_key] = record, self._now.now_ms, None
-            self._timer.after(self._timeout_ms)
+            self._timer.after(self._peers.timeout_ms)
 
     def overlapping_set(self, row_key: bytes, since_ms: float = -inf) -> bytes:
         """Returns the record of the last plain SET that arrived while the key was leased, or b"" if none has since `since_ms`."""
@@ -254,7 +262,7 @@ class Granter(NodeProtocol):
             del self._leaseholders[row_key]
         self._leaseholders[row_key] = asker, slot, self._now.now_ms
         if not self._timer.is_set:
-            self._timer.after(self._timeout_ms)
+            self._timer.after(self._peers.timeout_ms)
         return True
 
     def release(self, peer: NodeId, upto: int, row_key: bytes, written: bytes) -> None:
@@ -304,7 +312,7 @@ class Granter(NodeProtocol):
         now_ms = self._now.now_ms
         leaseholders.update({each.name: (asker, each.slot, now_ms) for each in groups if each.name not in leaseholders})
         if not self._timer.is_set:
-            self._timer.after(self._timeout_ms)
+            self._timer.after(self._peers.timeout_ms)
 
     def unlock(self, asker: Asker, names: Iterable[bytes]) -> None:
         # hot path
@@ -514,7 +522,7 @@ class Granter(NodeProtocol):
         After the same timeout, it forgets remembered plain SETs, and stops expecting the writes of former leaseholders. Since
         the timeout is always the same, nothing that is added later expires before the returned time.
         """
-        late_ms = self._now.now_ms - self._timeout_ms
+        late_ms = self._now.now_ms - self._peers.timeout_ms
         if self._leaseholders:
             old = [*takewhile(lambda item: item[1][2] <= late_ms, self._leaseholders.items())]
             # The leases of a transaction expire together, by a timer of the transaction.
@@ -530,7 +538,7 @@ class Granter(NodeProtocol):
             next((each[1] for each in self._sets.values()), inf),
             next((each[2] for each in self._leaseholders.values()), inf),
         ]
-        return min(times_ms) + self._timeout_ms
+        return min(times_ms) + self._peers.timeout_ms
 
     def _end_early(self, held: list[tuple[bytes, tuple[Asker, int, float]]]) -> None:
         """Ends these leases without a release, and tells their holders.

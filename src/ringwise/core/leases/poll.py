@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from ringwise.core import turn_end
 from ringwise.core.cluster.quorum import LOST, PENDING, WON
 from ringwise.core.consistency import Level
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import AcceptStep, Answer, NodeId, PrepareStep, StepQuestions, StepVotes, encode
 from ringwise.core.peers.requests import Peers
@@ -22,13 +22,17 @@ SHARED_MAX = 100  # questions in a frame
 SHARED_BYTES_MAX = 2_000  # A larger question gets a frame of its own.
 
 
-class Polls(NodeProtocol):
+class Polls:
     """The undecided polls of a node. A *poll* asks the owners of a slot one question, and is won when a majority says yes."""
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._now = shared.now
+        self._timers = shared.timers
+        self._turn = shared.turn
+        self._config = shared.config
         self.peers = self._peers
-        self.topology = self._topology
+        self.topology = shared.topology
         self.open: dict[Poll, Poll] = {}
         self.deadlines = self._timers.watch(self.open, self._config.hedge_ms, self._check)
         # The polls whose questions will share frames, by owner and by whether their votes are synced.
@@ -60,9 +64,9 @@ class Polls(NodeProtocol):
     def _check(self, poll: Poll) -> float:
         """Tells a poll whether it is slow or has timed out, and returns when to check it next."""
         now_ms = self._now.now_ms
-        more_ms = self._timeout_ms * len(poll.frame) / BYTES_A_TIMEOUT
-        slow_ms = poll.started_ms + self._hedge_ms(poll.awaited) + more_ms / 4
-        late_ms = poll.started_ms + self._timeout_ms + more_ms
+        more_ms = self._peers.timeout_ms * len(poll.frame) / BYTES_A_TIMEOUT
+        slow_ms = poll.started_ms + self._peers.hedge_ms(poll.awaited) + more_ms / 4
+        late_ms = poll.started_ms + self._peers.timeout_ms + more_ms
         poll.check(now_ms >= slow_ms, now_ms >= late_ms)
         return self._timers.first(slow_ms, late_ms, now_ms + self._config.hedge_ms)
 

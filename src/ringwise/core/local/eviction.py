@@ -21,7 +21,7 @@ from ringwise.core.data.merging import conversion, versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.hybrid_clock import stamp_at
-from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.local.shared_state import SharedState, TopologyChange
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import EvictedCopy, NodeId, encode
 from ringwise.core.timers import SOON
@@ -39,7 +39,7 @@ class _StaleSlot:
     then: Callable[[], None]
 
 
-class Eviction(NodeProtocol):
+class Eviction:
     """Evicts records to keep this node's `memory` buckets, which serve as caches, within their limits. It also evicts the
     keys of *stale* slots, in which this node may have missed writes.
 
@@ -47,7 +47,18 @@ class Eviction(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, hints_of: Callable[[bytes], list[NodeId]], started_ms: int) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._dots = shared.dots
+        self._clock = shared.clock
+        self._turn = shared.turn
+        self._rng = shared.rng
+        self._journal = shared.journal
+        self._loader = shared.loader
         self._hints_of = hints_of
         self._marks = shared.eviction_marks
         self.has_buckets = False
@@ -59,7 +70,7 @@ class Eviction(NodeProtocol):
         self._stale: deque[_StaleSlot] = deque()
         self._owner_counts: dict[int, int] = {}  # by slot of a `memory` bucket
         self.compared: set[NodeId] = set()  # peers whose copies repair has compared since a write could be missed (R5)
-        self._timer = self._timers.add(self._evict_stale)
+        self._timer = shared.timers.add(self._evict_stale)
         self.apply_rules(())
         self._follow_owner_counts()
         self._turn.on(turn_end.EVICTION, self.end_turn)

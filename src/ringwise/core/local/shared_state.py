@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable
 from dataclasses import dataclass, field
-from math import inf
 from typing import NamedTuple
 
 from ringwise.core import turn_end
@@ -31,7 +29,6 @@ from ringwise.core.local.pending_rows import PendingRows
 from ringwise.core.local.proposals import Proposals
 from ringwise.core.local.record_loader import RecordLoader
 from ringwise.core.local.synced_log import SyncedLog
-from ringwise.core.peers import messages
 from ringwise.core.peers.requests import Peers
 from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
@@ -61,20 +58,22 @@ class SharedState:
     def __post_init__(self) -> None:
         self.buckets = BucketCatalog(self.topology)
         self.now = self.peers.now
-        self.journal = Journal(self.store, self.peers.turn)
+        self.timers = self.peers.timers
+        self.turn = self.peers.turn
+        self.journal = Journal(self.store, self.turn)
         self.abandoned = AbandonedWrites(self.peers)
         self.loader = RecordLoader(
             self.store, self.dots, self.config, self.conditions, self.rng, self.journal, self.abandoned.in_line
         )
-        self.synced_log = SyncedLog(self.store, self.peers.turn)
+        self.synced_log = SyncedLog(self.store, self.turn)
         self.eviction_marks = EvictionMarks(self.peers, self.topology, self.store, self.journal, self.clock)
         self.guarded = GuardedKeys()
         self.proposals: Proposals = {}
-        self.expiry_search = ExpirySearch(self.store, self.topology, self.peers.timers)
+        self.expiry_search = ExpirySearch(self.store, self.topology, self.timers)
         self.late_writes = LateWrites(self.journal, self.dots, self.synced_log)
         self.incoming = IncomingRecords(self.journal, self.late_writes)
         self.long_steps = LongSteps(self.slices, self.peers, self.topology, self.config)
-        self.pending_rows = PendingRows(self.store, self.peers.timers, self.config.request_timeout_ms)
+        self.pending_rows = PendingRows(self.store, self.timers, self.config.request_timeout_ms)
         self.locked = LockedGroups(self.long_steps)
         self.fibers = Fibers()
         self.slices.in_worker = self.loader.read_pages
@@ -87,88 +86,17 @@ class SharedState:
 
     def note_vanished(self, row_key: bytes, record: bytes) -> None:
         self.vanished.append((row_key, record))
-        self.peers.turn.asked |= turn_end.KEY_EVENTS
+        self.turn.asked |= turn_end.KEY_EVENTS
 
-
-class NodeProtocol:
-    """The base class of a node's protocols, such as reads, writes and repair. It gives each of them the parts of the shared
-    state as attributes.
-
-    The *topology* is the agreed document that lists the cluster's members, buckets and owners. Its version number is the
-    *epoch*.
-    """
-
-    # Python finds the attributes of an object more slowly if more than 30 of them are not in slots.
-    __slots__ = (
-        "_buckets", "_clock", "_conditions", "_config", "_dots", "_journal", "_live", "_loader", "_locked", "_long_steps",
-        "_now", "_peers", "_pending_groups", "_rng", "_shared", "_store", "_timers", "_topology", "_turn",
-    )  # fmt: skip
-
-    def __init__(self, shared: SharedState) -> None:
-        self._shared = shared
-        self._peers = shared.peers
-        self._topology = shared.topology
-        self._buckets = shared.buckets
-        self._live = shared.buckets.live  # incarnations in force, as the prefixes of row keys; changed in place
-        self._store = shared.store
-        self._dots = shared.dots
-        self._clock = shared.clock
-        self._now = shared.now
-        self._timers = shared.peers.timers
-        self._turn = shared.peers.turn
-        self._config = shared.config
-        self._rng = shared.rng
-        self._conditions = shared.conditions
-        self._journal = shared.journal
-        self._loader = shared.loader
-        self._locked = shared.locked
-        self._pending_groups = shared.pending_rows.groups
-        self._long_steps = shared.long_steps
-
-    def _refuse_epoch(self, epoch: int) -> int:
-        """Returns 0 if `epoch`, which a peer's request carries, is this node's own. Otherwise returns the code with which to
-        refuse the request (T5).
-
-        The code is BEHIND if this node's topology is older, and STALE if the peer's is.
-        """
-        if epoch == self._topology.epoch:
-            return 0
-        return messages.BEHIND if epoch > self._topology.epoch else messages.STALE
-
-    def _nearest(self, nodes: Iterable[messages.NodeId]) -> list[messages.NodeId]:
-        """Returns the nodes sorted by distance. Those in this data centre come first, in the given order. The others follow
-        by their round-trip time.
-        """
-        distant = self._topology.distant
-        round_trips_ms = self._peers.round_trips_ms
-        return sorted(nodes, key=lambda node: round_trips_ms.get(node, inf) if node in distant else -1.0)
-
-    @property
-    def _timeout_ms(self) -> float:
-        """Returns how long this node waits for an answer: the request timeout, or longer while the node is slow itself (B3)."""
-        return self._config.request_timeout_ms * self._now.timeout_factor
-
-    def _hedge_ms(self, nodes: Iterable[messages.NodeId]) -> float:
-        """Returns how many milliseconds to wait for an answer from these nodes before asking further nodes.
-
-        The time is longer while this node is slow itself, and if one of the nodes is in another data centre.
-        """
-        distant = self._topology.distant.intersection(nodes)
-        way_ms = max((self._peers.round_trips_ms.get(node, 0.0) for node in distant), default=0.0)
-        return self._config.hedge_ms * self._now.slowness + way_ms
-
-    def _observe(self, stamp: int) -> bool:
-        """Advances this node's hybrid logical clock past a timestamp from another member, and returns True. If the timestamp
-        is too far in the future, it leaves the clock alone and returns False (V7).
+    def observe(self, stamp: int) -> bool:
+        """Advances the hybrid logical clock past another member's stamp. Returns False, and leaves the clock alone, if the
+        stamp is too far in the future (V7).
         """
         try:
-            self._clock.observe(stamp, self._now.wall_ms)
+            self.clock.observe(stamp, self.now.wall_ms)
         except StampTooFar:
-            if not self._now.confirm(wall_of(stamp), self._clock.max_offset_ms):
+            if not self.now.confirm(wall_of(stamp), self.clock.max_offset_ms):
                 return False
-            self._timers.wake_all()  # the node believes the jump of its clock now
-            self._clock.observe(stamp, self._now.wall_ms)
+            self.timers.wake_all()  # the node believes the jump of its clock now
+            self.clock.observe(stamp, self.now.wall_ms)
         return True
-
-    def apply_topology(self, change: TopologyChange) -> None:
-        """Adapts the protocol to a newer topology document. The node calls this once for each document."""

@@ -17,7 +17,7 @@ from bisect import bisect
 from math import inf
 
 from ringwise.core.fibers import Work
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.delays import PeerDelays
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, SlowDisk
@@ -32,7 +32,7 @@ NOTING_USUAL_MS_MAX = 75  # A node whose witnesses take longer names nobody. Its
 DISK, PROBES = "disk", "probes"
 
 
-class SlowMembers(NodeProtocol):
+class SlowMembers:
     """Finds the members whose disks or answers are slow, and lists them in `Topology.slow`, so that they are asked last.
 
     A member that has lately been slow to answer is a *suspect*. A *round of probes* pings all suspects to measure their
@@ -40,7 +40,12 @@ class SlowMembers(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, keep_order: Work) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
+        self._now = shared.now
+        self._timers = shared.timers
+        self._conditions = shared.conditions
         self._keep_order = keep_order
         self._delays = PeerDelays(self._peers, self._topology)
         # By member and source: a delay, and the time until which it counts.

@@ -1050,3 +1050,10 @@ def encode_large(write: Write) -> LargeFrame:
 def encode(message: Message) -> bytes:
     """Encodes a message for sending to a peer, with its length and a checksum in front."""
     return frame(_encode(message))
+
+
+def refuse_epoch(epoch: int, own: int) -> int:
+    """Returns why a node at the epoch `own` refuses a request that needs the same topology, or 0 if it has that (T5)."""
+    if epoch == own:
+        return 0
+    return BEHIND if epoch > own else STALE

@@ -91,6 +91,22 @@ class Peers:
         return self.last_id
 
     @property
+    def timeout_ms(self) -> float:
+        """Returns how long this node waits for an answer: the request timeout, or longer while the node is slow itself (B3)."""
+        return self._config.request_timeout_ms * self.now.timeout_factor
+
+    def hedge_ms(self, nodes: Iterable[NodeId]) -> float:
+        """Returns how long to wait for an answer from these nodes before asking further ones. That is longer while this node
+        is slow itself, and if one of them is in another data centre.
+        """
+        way_ms = max((self.round_trips_ms.get(node, 0.0) for node in nodes if node in self._distant), default=0.0)
+        return self._config.hedge_ms * self.now.slowness + way_ms
+
+    def nearest(self, nodes: Iterable[NodeId]) -> list[NodeId]:
+        """Returns the nodes of this data centre in the given order, and then the others by their round-trip time."""
+        return sorted(nodes, key=lambda node: self.round_trips_ms.get(node, inf) if node in self._distant else -1.0)
+
+    @property
     def awaits_answers(self) -> bool:
         """Returns whether any request with a deadline is unanswered."""
         return any(self._outstanding.values())

@@ -18,7 +18,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS
 from ringwise.core.jobs.job import never
 from ringwise.core.jobs.remote import PeerDown, Remote, RemoteFailed
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.repair.pauses import Pauses
 from ringwise.core.repair.ranges import Range, ranges_of_slots
@@ -29,7 +29,7 @@ HINTS_MS = 100.0  # The search checks so often whether the hints are ready.
 TRIES_MAX = 20  # for a page that the disk does not give back; after that, its slots are searched one by one
 
 
-class CopySearch(NodeProtocol):
+class CopySearch:
     """Goes through this node's records in some hash slots, and asks the owners of those slots whether they have the same
     records.
 
@@ -39,7 +39,17 @@ class CopySearch(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._dots = shared.dots
+        self._now = shared.now
+        self._config = shared.config
+        self._rng = shared.rng
+        self._conditions = shared.conditions
+        self._loader = shared.loader
         self._job = shared.jobs.plan(self._plan, holds_records=never)  # It compares copies, and hints send them.
 
     # -- for subclasses

@@ -17,7 +17,7 @@ from ringwise.core.cluster.document import Document, Member, NodeId, names_of
 from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.paxos import Change, Paxos, ProposalFailed
 from ringwise.core.errors import Overloaded
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Absence
 from ringwise.core.rebalancing.healing import Remedy, can_refill, claimed_by, is_upgrading, next_step, set_delay
@@ -27,7 +27,7 @@ COUNTED_MS_MAX = 1_500.0  # Of a longer interval, the rest was a pause of this n
 RECENT_MS = 4_000.0  # A report, or the request of an empty node, counts for so long.
 
 
-class Healer(NodeProtocol):
+class Healer:
     """Watches the members that are down, and proposes to remove or replace them without an operator. That is called *healing*
     (T10).
 
@@ -38,11 +38,15 @@ class Healer(NodeProtocol):
         """Starts the timer that watches the members. `space` returns the free, reserved and stored bytes of this node's disk
         (S12).
         """
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
+        self._now = shared.now
+        self._conditions = shared.conditions
         self.audit: Callable[..., None] = lambda _event, **_: None
         self._paxos = paxos
         self._space = space
-        self._chosen_delay_s = self._config.heal_after_s  # It is None once the document has had it.
+        self._chosen_delay_s = shared.config.heal_after_s  # It is None once the document has had it.
         self._absent: list[NodeId] = []
         self._absent_ms = self._counted_ms = 0.0
         self._applicants: dict[NodeId, tuple[Member, float]] = {}
@@ -50,7 +54,7 @@ class Healer(NodeProtocol):
         self._refill_view: object = None
         self._can_refill = False
         self._is_busy = False  # A worker or the voters are deciding.
-        self._timers.add(self._go_on)
+        shared.timers.add(self._go_on)
 
     def note_applicant(self, applicant: Member) -> None:
         """Remembers a node without data that has asked to join, if that node asks to take the place of an existing member.

@@ -44,7 +44,7 @@ from ringwise.core.cluster.slot_moves import (
 from ringwise.core.consistency import QUORUM
 from ringwise.core.data.merging import conversion
 from ringwise.core.local.late_writes import written_row
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NextMove, NodeId
 from ringwise.core.peers.topology_sync import ask_for_epochs
@@ -72,7 +72,7 @@ class _Part(NamedTuple):
     new_owners: list[NodeId]  # the other nodes to which a slot moves next
 
 
-class Rebalancing(NodeProtocol):
+class Rebalancing:
     """Proposes the next steps of the slot moves in which this node takes part.
 
     A *step* is a change of the topology document, such as "this node starts to copy its new slots". The members decide each
@@ -92,7 +92,14 @@ class Rebalancing(NodeProtocol):
         `when_quiescent(callback)` calls `callback` once this node has no more data or hints that other nodes may lack
         (core/tombstones/quiescence.py). A node that leaves the cluster waits for that moment.
         """
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
+        self._now = shared.now
+        self._config = shared.config
+        self._rng = shared.rng
+        self._conditions = shared.conditions
         self._paxos = paxos
         self._bootstrap = bootstrap
         self._given_up = given_up
@@ -105,7 +112,7 @@ class Rebalancing(NodeProtocol):
         self._busy = False  # a step is being made, or decided
         self._part = _Part(0, [], False, False, [])
         self._next_moves: dict[NodeId, NextMove] = {}  # the last that each node has told, this one included
-        self._timer = self._timers.add(self._go_on)
+        self._timer = shared.timers.add(self._go_on)
 
     def receive(self, link: Link, message: NextMove) -> None:
         if message.step in JOINT_STEPS:

@@ -30,7 +30,8 @@ from operator import gt
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.jobs.job import Job
 from ringwise.core.jobs.remote import PeerDown, Remote, RemoteFailed
-from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.local.shared_state import SharedState, TopologyChange
+from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import GetRoots, NodeId, RootsReply, encode
 from ringwise.core.repair.hash_responder import FOLDED_AT_ONCE
@@ -38,7 +39,7 @@ from ringwise.core.repair.hash_responder import FOLDED_AT_ONCE
 ASKED_SLOTS = 2048  # These take the owner about a millisecond.
 
 
-class SlotProofs(NodeProtocol):
+class SlotProofs:
     """Proves to a former owner of a slot that a present owner has all of the former owner's records, so that the former owner
     may drop the slot. Equal Merkle roots are the proof.
 
@@ -47,7 +48,9 @@ class SlotProofs(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
         self._handover_roots: dict[NodeId, dict[int, int]] = {}  # by the node that has left, and by slot
         self._stored = b""  # It has a byte for each slot: 1 if this node stores it.
         self._leaving: dict[int, NodeId] = {}  # Another node is about to leave these of them.
@@ -94,7 +97,7 @@ class SlotProofs(NodeProtocol):
         """Sends a peer this node's present Merkle root and its handover root for each slot that the peer asks about. A root
         is 0 if this node does not store the slot, or does not know that root.
         """
-        refusal = self._refuse_epoch(question.epoch)
+        refusal = messages.refuse_epoch(question.epoch, self._topology.epoch)
         slots = [] if refusal else [slot % ALL_SLOTS for slot in question.slots[:ASKED_SLOTS]]
         self._store.fold(FOLDED_AT_ONCE)
         tree = self._store.tree
@@ -129,7 +132,7 @@ class SlotProofs(NodeProtocol):
         """Asks an owner about these slots, and returns each slot with the owner's present Merkle root and its handover root.
         Raises RemoteFailed.
         """
-        with closing(Remote(job, owner, self._timeout_ms, partial(self._check_up, owner))) as remote:
+        with closing(Remote(job, owner, self._peers.timeout_ms, partial(self._check_up, owner))) as remote:
             reply = remote.ask(GetRoots, RootsReply, slots)()
         if reply.refused:
             raise RemoteFailed(reply.refused)

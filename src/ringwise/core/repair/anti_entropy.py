@@ -32,7 +32,7 @@ from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.jobs.remote import RemoteFailed
 from ringwise.core.local.eviction import Eviction
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import DIGEST_BYTES, NodeId
 from ringwise.core.repair.comparison import DifferingKey, Finding
 from ringwise.core.repair.hash_responder import HashResponder
@@ -52,14 +52,17 @@ HASHED_KEY_MS = 0.005  # A key that is only hashed costs so much time.
 PATIENCE_ROUNDS = 6  # A peer that lacks much gets so many rounds to make progress by itself.
 
 
-class Round(NodeProtocol):
+class Round:
     """Is one round of anti-entropy, which compares this node with its peers, one after another."""
 
     def __init__(self, shared: SharedState, repair: AntiEntropy, report: RoundReport | None) -> None:
         """Chooses the peers of the round, in random order. `report` collects the slots that the round fails to compare.
         `report` is None unless an operator has asked for the round.
         """
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
         self._repair = repair
         self._tally = repair.tally
         self._report = report
@@ -74,7 +77,7 @@ class Round(NodeProtocol):
         self.peer_count = len(self.waiting)
         for peer in sorted(peers.difference(self.waiting)):
             self.leave_out(peer, Reason.FILLING)
-        self._rng.shuffle(self.waiting)
+        shared.rng.shuffle(self.waiting)
         if report is None:  # a report also has to cover the members that get shared slots during its round
             partners = {owner for each in self._topology.sets if me in each.owners for owner in each.owners}
             self.waiting = [peer for peer in self.waiting if peer in partners]
@@ -133,11 +136,13 @@ class Round(NodeProtocol):
                 self._repair.eviction.evict(key.slot, key.row_key, record)
 
 
-class PeerRepair(NodeProtocol):
+class PeerRepair:
     """Runs the part of an anti-entropy round that concerns one peer."""
 
     def __init__(self, shared: SharedState, repair: AntiEntropy, round_: Round, peer: NodeId) -> None:
-        super().__init__(shared)
+        self._topology = shared.topology
+        self._store = shared.store
+        self._config = shared.config
         self.peer = peer
         self._repair = repair
         self._round = round_
@@ -230,7 +235,7 @@ class PeerRepair(NodeProtocol):
         self._tally.received += keys
 
 
-class AntiEntropy(NodeProtocol):
+class AntiEntropy:
     """Starts this node's rounds of anti-entropy, and reports their progress."""
 
     def __init__(
@@ -247,7 +252,12 @@ class AntiEntropy(NodeProtocol):
         from before a change of owners are unfinished. `convert(row_key)` is called for a linearizable key whose copies differ
         and cannot be merged, so that consensus can make them equal (V10).
         """
-        super().__init__(shared)
+        self._shared = shared
+        self._topology = shared.topology
+        self._store = shared.store
+        self._now = shared.now
+        self._config = shared.config
+        self._rng = shared.rng
         self.catch_up = catch_up
         self.eviction = eviction
         self.convert = convert

@@ -33,7 +33,7 @@ from ringwise.core.consistency import QUORUM
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.jobs.job import never
 from ringwise.core.local.eviction import Eviction
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.repair.donor import RETRY_MS, CopyContext, Donor
 from ringwise.core.repair.doubtful_copies import DoubtfulCopies
@@ -50,7 +50,7 @@ FLUSHED_FROM = 0.85  # With such an `ingested_share`, the next round might not f
 COLLECTIONS_AT_ONCE = 16  # To store so many takes the event loop one or two milliseconds.
 
 
-class Bootstrap(NodeProtocol):
+class Bootstrap:
     """Copies the data of the slots that this node is to own from their present owners, the *donors*. It works for as long as
     the topology has such slots.
 
@@ -59,7 +59,15 @@ class Bootstrap(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, responder: HashResponder, catch_up: CatchUp, eviction: Eviction) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._store = shared.store
+        self._now = shared.now
+        self._config = shared.config
+        self._conditions = shared.conditions
+        self._journal = shared.journal
         self.donors: dict[NodeId, Donor] = {}
         self.received = 0  # keys, since the start of the node
         self.received_bytes = 0  # the size of the received records
@@ -248,7 +256,7 @@ class Bootstrap(NodeProtocol):
         if leaving is not None and self._peers.is_up(leaving):
             donor = self.donors.get(leaving)
             peers = (leaving,) if donor is None or not donor.unreadable else peers
-        for peer in self._nearest(peers):
+        for peer in self._peers.nearest(peers):
             if peer == self._peers.me:
                 continue
             donor = self.donors.get(peer)

@@ -15,7 +15,6 @@ from typing import NamedTuple
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, key_of, position_of
-from ringwise.core.local.shared_state import NodeProtocol
 from ringwise.core.peers.messages import PARTS
 from ringwise.core.repair import hash_responder
 from ringwise.core.repair.hash_responder import HashResponder
@@ -51,7 +50,7 @@ class Finding(NamedTuple):
     hashed: int = 0  # about so many keys were read for the hashes of their parts
 
 
-class Comparison(NodeProtocol):
+class Comparison:
     """Compares this node's keys in a range, and the checksums of their records, with those of a peer. All methods may raise
     RemoteFailed.
 
@@ -60,7 +59,9 @@ class Comparison(NodeProtocol):
     """
 
     def __init__(self, remote: SyncPeer, responder: HashResponder) -> None:
-        super().__init__(remote.shared)
+        self._live = remote.shared.buckets.live
+        self._store = remote.shared.store
+        self._now = remote.shared.now
         self.remote = remote
         self._job = remote.job
         self._responder = responder

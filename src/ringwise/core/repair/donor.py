@@ -25,7 +25,7 @@ from ringwise.core.errors import RecordDamaged
 from ringwise.core.jobs.job import Job
 from ringwise.core.jobs.remote import RemoteFailed
 from ringwise.core.local.interface import Ingested, LogFailed
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import GetRows, NodeId, RowsReply
 from ringwise.core.repair.comparison import DifferingKey
@@ -58,7 +58,7 @@ class CopyContext(NamedTuple):
     report_unreadable: Callable[[], None]
 
 
-class Donor(NodeProtocol):
+class Donor:
     """Copies the rows of some slots to this node from one of their present owners, the *donor*, and keeps the progress of
     that copy.
 
@@ -70,7 +70,13 @@ class Donor(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, context: CopyContext, peer: NodeId) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._clock = shared.clock
+        self._now = shared.now
+        self._config = shared.config
         self.peer = peer
         self.gives: list[Replicas] = []  # It is to give the slots of these sets of nodes.
         self.slots = 0

@@ -17,11 +17,11 @@ from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.jobs.job import Job
 from ringwise.core.local.eviction import EVICTIONS_MAX, Eviction
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId
 
 
-class DoubtfulCopies(NodeProtocol):
+class DoubtfulCopies:
     """Evicts cached keys that may be outdated, after this node has copied them as the new owner of their slots.
 
     A `memory` bucket is a cache whose owners evict keys independently. This class notes which present owners (*donors*) have
@@ -30,7 +30,11 @@ class DoubtfulCopies(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, job: Job, eviction: Eviction) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._live = shared.buckets.live
+        self._store = shared.store
         self._job = job
         self._eviction = eviction
         self._senders: defaultdict[int, defaultdict[bytes, set[NodeId]]] = defaultdict(lambda: defaultdict(set))

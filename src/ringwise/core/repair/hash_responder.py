@@ -18,7 +18,7 @@ from ringwise.core.data.keys import POSITION_BITS, USUAL_KEY_BYTES, is_memory_ro
 from ringwise.core.data.plain_records import are_plain
 from ringwise.core.jobs.job import Job
 from ringwise.core.local.interface import HashesCallback
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import DIGEST_BYTES, DigestsReply, GetDigests, GetHashes, HashesReply, NodeId, encode
@@ -83,7 +83,7 @@ def _are_parts(numbers: list[int], shared: bytes) -> bool:
     return not rest and 0 < count <= PARTS_MAX and slot + 1 == last and 0 <= slot < len(shared) and bool(shared[slot])
 
 
-class HashResponder(NodeProtocol):
+class HashResponder:
     """Provides this node's Merkle hashes and lists of keys, both for the requests (*questions*) of peers and for its own
     comparisons.
 
@@ -98,7 +98,12 @@ class HashResponder(NodeProtocol):
         `holds_up(peer)` tells whether this node must not list its keys for that peer yet, for example because transactions
         from before a change of owners are unfinished.
         """
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._config = shared.config
         self._holds_up = holds_up
         self.tally = tally
         self._shared_slots: dict[NodeId, bytes] = {}  # This caches `shared_with` for `_shared_slots_epoch`.
@@ -107,7 +112,7 @@ class HashResponder(NodeProtocol):
         config = self._config
         self.bulk_keys = max(1, min(BULK_KEYS, config.frame_bytes_max // (USUAL_KEY_BYTES + 2 * DIGEST_BYTES)))
         self.page_keys = min(PAGE_KEYS, self.bulk_keys)
-        self._timer = self._timers.add(self._answer_waiting)
+        self._timer = shared.timers.add(self._answer_waiting)
 
     def _answer_waiting(self) -> float:
         """Tries again to answer the questions that wait for the Merkle tree to take in recent writes. Returns when this timer
@@ -139,7 +144,7 @@ class HashResponder(NodeProtocol):
         If the tree lacks recent writes, a timer tries to answer again shortly. `tries` is the number of earlier tries. After
         `FOLDS_MAX` tries, the question is answered from the tree as it is.
         """
-        refusal = self._refuse_epoch(question.epoch)
+        refusal = messages.refuse_epoch(question.epoch, self._topology.epoch)
         if not refusal and question.level == messages.PARTS:
             self._hash_parts(link, question)
             return
@@ -160,7 +165,7 @@ class HashResponder(NodeProtocol):
         """
 
         def send(hashes: list[int], refusal: int = 0) -> None:
-            refusal = self._refuse_epoch(question.epoch) or refusal
+            refusal = messages.refuse_epoch(question.epoch, self._topology.epoch) or refusal
             self._peers.post(link, self._encode(HashesReply(question.id, [] if refusal else [*hashes], refusal)))
 
         if not _are_parts(question.numbers, self.shared_with(link.peer)):
@@ -189,7 +194,7 @@ class HashResponder(NodeProtocol):
         The question may also ask for the records, or only for the slots' Merkle roots. The question is refused if the two
         nodes' topology epochs differ, or if this node cannot list the keys at present.
         """
-        refusal = self._refuse_epoch(question.epoch)
+        refusal = messages.refuse_epoch(question.epoch, self._topology.epoch)
         if not refusal and self._holds_up(link.peer):  # R11, R12
             refusal = messages.OVERLOADED
         if not refusal and question.roots:
@@ -213,7 +218,7 @@ class HashResponder(NodeProtocol):
         self._peers.post(link, self._encode(DigestsReply(question.id, 0, [], b"", refusal)))
 
     def _send_page(self, link: Link, question: GetDigests, page: list[tuple[bytes, bytes]] | None, end: int) -> None:
-        refusal = self._refuse_epoch(question.epoch)
+        refusal = messages.refuse_epoch(question.epoch, self._topology.epoch)
         if page is None or refusal:
             reply = DigestsReply(question.id, 0, [], b"", refusal or messages.DAMAGED)
         else:

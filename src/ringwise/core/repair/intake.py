@@ -30,7 +30,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.fibers import wait
 from ringwise.core.jobs.job import Job
 from ringwise.core.local.incoming import successor
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.chunks import Chunk, encode_chunk
 from ringwise.core.transfer.catch_up import CatchUp
 from ringwise.core.transfer.transfer_queue import TRANSFERS_MAX
@@ -47,7 +47,7 @@ class Merged(NamedTuple):
     state: bytes | None
 
 
-class Intake(NodeProtocol):
+class Intake:
     """Stores the records that repair gets from one peer, and merges each with this node's own record of the same key.
 
     A *page* is the records of one reply of the peer, by row key. The methods run in a background job. A method that waits
@@ -67,7 +67,13 @@ class Intake(NodeProtocol):
         """Sets up the intake for one peer. `count` is called with the number and the size in bytes of the records that have
         brought this node something new.
         """
-        super().__init__(shared)
+        self._shared = shared
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._clock = shared.clock
+        self._now = shared.now
+        self._journal = shared.journal
+        self._loader = shared.loader
         self._job = job
         self._cancellations = job.cancellations
         self._catch_up = catch_up

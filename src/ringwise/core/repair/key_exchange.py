@@ -20,7 +20,6 @@ from ringwise.core.data.keys import extra_room_of, is_memory_row
 from ringwise.core.data.merging import conversion
 from ringwise.core.data.record import CHECKSUM, size_of
 from ringwise.core.local.interface import UNREADABLE
-from ringwise.core.local.shared_state import NodeProtocol
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Row, encode_offers
 from ringwise.core.repair.comparison import DifferingKey
@@ -32,7 +31,7 @@ from ringwise.core.repair.tally import RepairTally
 DIFFERING_MAX = 50_000  # keys that wait to be confirmed: those of two seconds at the greatest rate, 20 MB
 
 
-class KeyExchange(NodeProtocol):
+class KeyExchange:
     """Queues the keys that differ between this node and one peer. If a key still differs after a delay, both nodes get the
     merged record. The delay tells a lasting difference from a write that is under way.
     """
@@ -47,7 +46,10 @@ class KeyExchange(NodeProtocol):
         """Sets up an empty queue. `leave_out` is called with a reason and the slots of keys that could not be repaired.
         `convert` is called with the row key of a linearizable key whose states cannot be merged.
         """
-        super().__init__(sync.remote.shared)
+        self._shared = sync.remote.shared
+        self._store = sync.remote.shared.store
+        self._now = sync.remote.shared.now
+        self._config = sync.remote.shared.config
         self._sync = sync
         self._remote = sync.remote
         self._tally = tally

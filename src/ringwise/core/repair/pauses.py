@@ -4,7 +4,7 @@ from collections.abc import Callable
 from math import inf
 
 from ringwise.core.config import NO_LIMIT
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 
 PAUSE_SHARE = 0.5  # A pause lasts this share of the time that an answer took.
 BUSY_SHARE = 4.0  # It grows by so many times the answer's excess over the fastest one.
@@ -34,7 +34,7 @@ class Pauses:
         return min(PAUSE_MS_MAX, PAUSE_SHARE * took_ms + BUSY_SHARE * (took_ms - self._fastest_ms))
 
 
-class Pace(NodeProtocol):
+class Pace:
     """Limits how fast a background job copies records from peers, by telling the job when it may send its next request
     (*question*).
 
@@ -46,7 +46,9 @@ class Pace(NodeProtocol):
         """Begins with the assumption that clients keep the nodes busy. `keys_per_s` returns the limit on keys a second, or 0
         if there is none.
         """
-        super().__init__(shared)
+        self._shared = shared
+        self._now = shared.now
+        self._config = shared.config
         self._keys_per_s = keys_per_s
         self._paid_until_ms = 0.0  # At this time, the work so far is within all limits.
         # The two nodes have served requests at this rate since the answer before the last.

@@ -29,7 +29,6 @@ from ringwise.core.data.plain_records import are_plain, have_own_checksums
 from ringwise.core.data.record import CHECKSUM, is_intact
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.jobs.remote import RemoteFailed
-from ringwise.core.local.shared_state import NodeProtocol
 from ringwise.core.peers.messages import DAMAGED, GROUPS, LEAVES, NOT_READY, OVERLOADED, ROOT, SLOTS, DigestsReply
 from ringwise.core.repair import merkle_tree
 from ringwise.core.repair.comparison import Comparison, DifferingKey, Finding
@@ -56,7 +55,7 @@ BATCH_KEYS_MAX = 100  # a key on the disk takes the event loop some twenty micro
 BATCH_BYTES = 512 * 1024  # if records vary, twice as much is under way, beside one value of any size: less than 1 MiB
 
 
-class RangeSync(NodeProtocol):
+class RangeSync:
     """Finds the keys in which this node and one peer differ, by their Merkle trees, and copies records that this node lacks.
 
     The levels of a tree are the root, groups of slots, slots and leaves. A large leaf can be divided further into equal
@@ -67,7 +66,11 @@ class RangeSync(NodeProtocol):
     """
 
     def __init__(self, remote: SyncPeer, responder: HashResponder, intake: Intake, pace: Pace) -> None:
-        super().__init__(remote.shared)
+        self._topology = remote.shared.topology
+        self._live = remote.shared.buckets.live
+        self._store = remote.shared.store
+        self._now = remote.shared.now
+        self._config = remote.shared.config
         self.remote = remote
         self._job = remote.job
         self._peer = remote.peer

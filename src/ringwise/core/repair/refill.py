@@ -26,7 +26,7 @@ from ringwise.core.fibers import Work
 from ringwise.core.jobs.job import Job, never
 from ringwise.core.jobs.remote import RemoteFailed
 from ringwise.core.local.lost_range import LostRange
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.repair.comparison import Comparison, DifferingKey
 from ringwise.core.repair.hash_responder import HashResponder
@@ -37,13 +37,17 @@ LOADS_MAX = 32  # So many records are loaded at once. Each is a read of its own 
 RETRY_MS = 1_000.0
 
 
-class _RangeRefill(NodeProtocol):
+class _RangeRefill:
     """Restores one range of keys whose records this node has lost with a damaged block of its disk. It fetches the records
     from the other owners, and remembers how far each owner has listed its keys.
     """
 
     def __init__(self, shared: SharedState, job: Job, responder: HashResponder, lost: LostRange) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
+        self._loader = shared.loader
         self._job = job
         self._responder = responder
         self._lost = lost
@@ -118,16 +122,19 @@ class Votes(Protocol):
     def log_lost_rows(self) -> None: ...
 
 
-class Refill(NodeProtocol):
+class Refill:
     """Refills the ranges of rows that this node has lost with damaged blocks, from the other owners. A range that has to wait
     does not hold up the others.
     """
 
     def __init__(self, shared: SharedState, responder: HashResponder, steps: Votes) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._topology = shared.topology
+        self._conditions = shared.conditions
+        self._loader = shared.loader
         self._responder = responder
         self._steps = steps
-        self._losses = self._store.losses
+        self._losses = shared.store.losses
         self._noted = 0  # the number of the last loss
         self._job = shared.jobs.plan(self._plan, holds_records=never)  # It lists keys, and the loader fetches them.
         self.timer = self._job.timer

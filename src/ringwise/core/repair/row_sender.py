@@ -18,7 +18,7 @@ from typing import NamedTuple
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.row_batch import BatchMaker, RowBatch
 from ringwise.core.local.interface import RowsUnreadable
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import GetRows, NodeId, RowsReply, encode
@@ -34,7 +34,7 @@ class _Reader(NamedTuple):
     until_ms: float
 
 
-class RowSender(NodeProtocol):
+class RowSender:
     """Sends batches of rows to the new owners of slots, in answer to their `GetRows` requests (*questions*).
 
     Between two questions of a peer, it keeps at most one read open for that peer. Each answer has a *ticket*, a number with
@@ -47,17 +47,21 @@ class RowSender(NodeProtocol):
         `holds_up(peer)` tells whether this node must not send rows to that peer yet, for example because transactions from
         before a change of owners are unfinished.
         """
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
+        self._now = shared.now
         self._holds_up = holds_up
         self._readers: dict[NodeId, _Reader] = {}
-        self._bytes_max = BULK_FRAMES * self._config.frame_bytes_max
-        self._timer = self._timers.add(self._forget_idle_readers)
+        self._bytes_max = BULK_FRAMES * shared.config.frame_bytes_max
+        self._timer = shared.timers.add(self._forget_idle_readers)
 
     def receive(self, link: Link, question: GetRows) -> None:
         """Has a worker make the next batch of rows that a peer asks for, and sends it. The question is refused if the epochs
         differ, or this node cannot read the rows at present.
         """
-        refusal = self._refuse_epoch(question.epoch)
+        refusal = messages.refuse_epoch(question.epoch, self._topology.epoch)
         if not refusal and self._holds_up(link.peer):  # R11, R12
             refusal = messages.OVERLOADED
         maker = None if refusal else self._maker_for(link.peer, question)

@@ -15,7 +15,7 @@ from functools import partial
 from msgspec import structs
 
 from ringwise.core.data.collections.indexed_collection import indexed_if_large, is_worth_an_index
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.table import failure_of
 from ringwise.core.peers.chunks import Chunk
 
@@ -34,13 +34,15 @@ def _indexed(chunk: Chunk) -> Chunk:
     return structs.replace(chunk, records=list(map(indexed_if_large, chunk.records)))
 
 
-class LargeWrites(NodeProtocol):
+class LargeWrites:
     """Delays the writes that bring whole large collections to this owner, until a worker thread has built the collections'
     indexes. A write comes as a *chunk*, a list of records with their keys.
     """
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._store = shared.store
+        self._conditions = shared.conditions
+        self._long_steps = shared.long_steps
         self.waiting: list[_Waiting] = []
         self._unindexed: deque[tuple[_Waiting, list[Callable[[], None]]]] = deque()  # A worker has the first one.
 

@@ -23,7 +23,7 @@ from ringwise.core.data.record import CHECKSUM_BYTES, Sibling
 from ringwise.core.data.types.collection_json import COLLECTION_TYPES, ESTIMATE_TYPE
 from ringwise.core.data.types.counter import age_key
 from ringwise.core.errors import Failure
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.replication.writes.write import WriteCoordinator
 from ringwise.core.sink import Sink
@@ -65,7 +65,7 @@ class NoMerger:
         done("this node runs no merge functions")
 
 
-class MergeFunctions(NodeProtocol):
+class MergeFunctions:
     """Reads keys in buckets that have a *merge function*: a function of the user that makes one value out of a key's
     concurrent values (siblings). It merges the siblings by that function, and writes the result back.
 
@@ -73,7 +73,9 @@ class MergeFunctions(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, reads: ReadCoordinator, writes: WriteCoordinator, merger: Merger) -> None:
-        super().__init__(shared)
+        self._now = shared.now
+        self._config = shared.config
+        self._conditions = shared.conditions
         self._reads = reads
         self._writes = writes
         self._merger = merger

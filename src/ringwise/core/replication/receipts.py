@@ -24,7 +24,7 @@ from ringwise.core.consistency import EACH, LOCAL, MAJORITY, RAISED_LOCAL_QUORUM
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Busy, Cause, Failure, QuorumNotReached, UnknownOutcome, as_unknown
 from ringwise.core.local.abandoned_writes import AbandonedWrites
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.internal_keys import receipt_key
 from ringwise.core.operations.receipt import StepWithReceipt, decode_receipt, decode_records
 from ringwise.core.operations.table import (
@@ -78,7 +78,7 @@ def asks_later(shared: SharedState, slot: int, level: Level, began_ms: float, as
     return is_worth
 
 
-class Receipts(NodeProtocol):
+class Receipts:
     """Forwards steps to their owners so that they can be repeated safely, and tracks the unfinished ones.
 
     A *step* is one atomic operation: a read-modify-write, a `MULTI` or a script. A *receipt* is the reply of a step, stored
@@ -87,7 +87,13 @@ class Receipts(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._dots = shared.dots
+        self._clock = shared.clock
+        self._now = shared.now
+        self._rng = shared.rng
         self.queues: set[int] = set()  # the buckets in which a client of this node has used a blocking pop
         # The steps that this node has sent or got, each with a request id. The oldest is first.
         self._unfinished: dict[object, int] = {}

@@ -36,7 +36,7 @@ from ringwise.core.leases.granter import Granter
 from ringwise.core.local.eviction import Eviction
 from ringwise.core.local.incoming import successor
 from ringwise.core.local.proposals import has_found
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Chunk, decode_chunk
 from ringwise.core.peers.link import Link
@@ -77,7 +77,7 @@ def _is_long_delta(record: bytes) -> bool:
     return len(record) > deltas.LONG_BYTES and deltas.is_delta(record)
 
 
-class Replica(NodeProtocol):
+class Replica:
     """The owner's side of replication: it stores the writes and answers the reads that coordinators on other nodes send.
 
     A *record* is the stored state of a key, and a *row key* is the key with its bucket's prefix. The records of a write
@@ -94,7 +94,20 @@ class Replica(NodeProtocol):
         granter: Granter,
         eviction: Eviction,
     ) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._dots = shared.dots
+        self._clock = shared.clock
+        self._now = shared.now
+        self._turn = shared.turn
+        self._config = shared.config
+        self._journal = shared.journal
+        self._loader = shared.loader
+        self._pending_groups = shared.pending_rows.groups
+        self._long_steps = shared.long_steps
         self._eviction = eviction
         self._guarded = shared.guarded
         self._incoming = shared.incoming
@@ -573,7 +586,7 @@ class Replica(NodeProtocol):
             return messages.NOT_WRITING
         if self._store.is_full:
             return messages.OVERLOADED
-        return 0 if message.stamp <= self._clock.last or self._observe(message.stamp) else messages.FAR_STAMP
+        return 0 if message.stamp <= self._clock.last or self._shared.observe(message.stamp) else messages.FAR_STAMP
 
     # -- reads
 

@@ -13,7 +13,7 @@ from math import inf
 from typing import NamedTuple
 
 from ringwise.core.local import counts
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.timers import SOON
 
 COUNT_MS = 2_000.0  # A bucket takes up to two milliseconds to count.
@@ -25,7 +25,7 @@ class Waiting(NamedTuple):
     value_bytes: int = 0  # This is the size of the expired records that still have their values, in one copy.
 
 
-class DeadBacklog(NodeProtocol):
+class DeadBacklog:
     """Counts the *dead records*, those of deleted or expired keys, that cannot be collected while a member of the cluster is
     down.
 
@@ -34,12 +34,16 @@ class DeadBacklog(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, own_slots: Callable[[], bytes]) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._now = shared.now
         self._own_slots = own_slots
         self._counts: deque[tuple[float, Waiting]] = deque(maxlen=RATE_COUNTS)
         self._uncounted: list[bytes] = []
         self._sum = Waiting()
-        self._timers.add(self._count)
+        shared.timers.add(self._count)
 
     @property
     def present(self) -> Waiting | None:

@@ -15,7 +15,7 @@ from functools import partial
 from math import inf
 
 from ringwise.core.jobs.job import never
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.timers import SOON
 from ringwise.core.tombstones.backlog import DeadBacklog
@@ -31,7 +31,7 @@ ROUND_WAIT_MS = 1_000.0  # A round waits so long for more records after the firs
 PAUSE_MS = 2_000.0  # after a round that failed
 
 
-class TombstoneCollector(NodeProtocol):
+class TombstoneCollector:
     """Collects the dead records, those of deleted or expired keys, in the slots of which this node is the first owner.
 
     A search finds them in the *expiry index*, which lists keys by the time at which they are due for collection. A *round*
@@ -48,7 +48,14 @@ class TombstoneCollector(NodeProtocol):
         reclaimer: Reclaimer,
         rng: random.Random,
     ) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._now = shared.now
+        self._config = shared.config
+        self._rng = shared.rng
         self.collected = 0  # records, for which this node was the first owner
         self.rounds = 0
         self.failed = 0  # rounds that ended early

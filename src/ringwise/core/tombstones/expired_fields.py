@@ -17,7 +17,7 @@ from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.consistency import ALL
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.errors import Failure
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.field_expiry import drop_expired
 from ringwise.core.operations.table import Step, name_of
 from ringwise.core.sink import Sink
@@ -39,14 +39,20 @@ class _Outcome(Sink):
         self.fields.end(self.row_key, has_more=False)
 
 
-class ExpiredFields(NodeProtocol):
+class ExpiredFields:
     """Removes the expired fields of hashes that still exist, in the slots of which this node is the first owner.
 
     An *update* is one read-modify-write that removes some of the expired fields of one hash.
     """
 
     def __init__(self, shared: SharedState, updates: Updates) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._live = shared.buckets.live
+        self._now = shared.now
+        self._config = shared.config
         self.row_keys: set[bytes] = set()  # the hashes that wait, or whose update is under way
         self._updates = updates
         self._new: deque[bytes] = deque()

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from ringwise.core.data.merging.linearizable import LINEARIZABLE_ACTOR
 from ringwise.core.data.merging.remainder import DeadState
 from ringwise.core.hybrid_clock import stamp_at
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId
 
@@ -31,7 +31,7 @@ class Contact(NamedTuple):
     next_actor: bytes
 
 
-class LastContacts(NodeProtocol):
+class LastContacts:
     """Knows when this node has last sent anything to each peer.
 
     Such a *contact* is dated by two values: the node's hybrid clock, and its next actor (V2). An *actor* is a name under
@@ -40,11 +40,14 @@ class LastContacts(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, started_ms: int) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._dots = shared.dots
+        self._clock = shared.clock
+        self._now = shared.now
         self._at_start = Contact(max(self._clock.last, stamp_at(started_ms)), self._dots.next_actor)
         self._by_peer: dict[NodeId, Contact] = {}
         self._dead_ms: dict[NodeId, float] = {}  # Gossip has called each of these dead since then.
-        self._timer = self._timers.add(self._break_hung_links)
+        self._timer = shared.timers.add(self._break_hung_links)
 
     def note_incoming(self, link: Link) -> None:
         """Remembers a link that a peer has opened.
@@ -54,7 +57,7 @@ class LastContacts(NodeProtocol):
         """
         self._peers.incoming[link.peer] = link
         if link.peer in self._peers.dead and not self._timer.is_set:
-            self._timer.after(self._timeout_ms)
+            self._timer.after(self._peers.timeout_ms)
 
     def _break_hung_links(self) -> float:
         """Aborts the links to each peer that gossip considers dead, once that peer has also been silent for HUNG_TIMEOUTS
@@ -67,7 +70,7 @@ class LastContacts(NodeProtocol):
         due_ms = inf
         self._dead_ms = {peer: self._dead_ms.get(peer, now_ms) for peer in sorted(peers.dead) if self._links_to(peer)}
         for peer, dead_ms in self._dead_ms.items():
-            hung_ms = max(dead_ms, peers.heard_ms.get(peer, dead_ms)) + HUNG_TIMEOUTS * self._timeout_ms
+            hung_ms = max(dead_ms, peers.heard_ms.get(peer, dead_ms)) + HUNG_TIMEOUTS * self._peers.timeout_ms
             if now_ms < hung_ms:
                 due_ms = min(due_ms, hung_ms)
                 continue

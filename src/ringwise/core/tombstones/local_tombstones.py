@@ -34,7 +34,7 @@ from ringwise.core.data.merging.linearizable import ONLY_LINEARIZABLE_FLAG, is_l
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Failure
 from ringwise.core.local.interface import DueCallback, DueQuestion, Remains
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.table import DROP_REMOVED, Step
 from ringwise.core.peers import messages
 from ringwise.core.peers.disk_marks import DiskMarks
@@ -89,7 +89,7 @@ class Lookup:
             self.then(self)
 
 
-class LocalTombstones(NodeProtocol):
+class LocalTombstones:
     """Looks up and drops the dead records of this node, when the first owner of their slots asks for that.
 
     A *dead record* is that of a deleted or expired key, or the versions that a removed member has left in a living
@@ -103,7 +103,19 @@ class LocalTombstones(NodeProtocol):
     def __init__(
         self, shared: SharedState, barrier: QuiescenceBarrier, linearizable: LinearizableKeys, disk_marks: DiskMarks
     ) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._dots = shared.dots
+        self._clock = shared.clock
+        self._now = shared.now
+        self._turn = shared.turn
+        self._config = shared.config
+        self._journal = shared.journal
+        self._loader = shared.loader
         self._disk_marks = disk_marks
         self._linearizable = linearizable
         self._barrier = barrier
@@ -232,7 +244,7 @@ class LocalTombstones(NodeProtocol):
         with older stamps from now on. The second check does not consult the clock, because all owners have agreed already
         that the records are dead.
         """
-        if floor and self._observe(floor):
+        if floor and self._shared.observe(floor):
             self._clock.floor = max(self._clock.floor, floor)
         lookup = Lookup(records, partial(self._answer_when_synced, then), confirmed=bool(floor))
 
@@ -343,7 +355,7 @@ class LocalTombstones(NodeProtocol):
         From now on, this node refuses write messages with stamps older than `stamp`. If `stamp` is too far ahead of this
         node's clock, it only calls `then`.
         """
-        if self._observe(stamp):
+        if self._shared.observe(stamp):
             self._clock.floor = max(self._clock.floor, stamp)
             self._in_parts(
                 records, lambda at, following: self._drop(records[at.start : at.stop], stamp, following), then
@@ -467,7 +479,7 @@ class LocalTombstones(NodeProtocol):
         The message gets no reply if this node refuses its topology epoch, or if its stamp is too far ahead. The peer then
         times out.
         """
-        if not self._refusal(message.epoch) and self._observe(message.stamp):
+        if not self._refusal(message.epoch) and self._shared.observe(message.stamp):
             self.quiesce(lambda: self._peers.post(link, encode(QuiesceReply(message.id))), link.peer)
 
     def quiesce(self, then: Callable[[], None], asker: NodeId) -> None:
@@ -508,7 +520,7 @@ class LocalTombstones(NodeProtocol):
         self.drop(_records_in(message), message.stamp, dropped)
 
     def _refusal(self, epoch: int) -> int:
-        return self._refuse_epoch(epoch) or (messages.NOT_WRITING if self._store.failed else 0)
+        return messages.refuse_epoch(epoch, self._topology.epoch) or (messages.NOT_WRITING if self._store.failed else 0)
 
 
 def _records_in(message: CheckTombstones | DropTombstones) -> list[DeadRecord]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from math import ceil
 
 from ringwise.core.budget import URGENT, cost_ms
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 
 PAGE_NAMES = 256  # of a page, and of a frame to an owner: a millisecond or two of the event loop
 PAGE_NAMES_MIN, PAGE_NAMES_MAX = 32, 2_048  # while clients are served
@@ -25,7 +25,7 @@ IDLE_MS = 500.0  # a node that has served no client for so long makes next to no
 STEP_MS = 10.0  # between two steps while it has work
 
 
-class CollectionPace(NodeProtocol):
+class CollectionPace:
     """Decides how much work the tombstone collector may do in each *step*, which is one call of the collector's timer.
 
     The collector has a budget of working time. Clients' writes add to that budget, so that collection keeps up with them. A
@@ -34,7 +34,10 @@ class CollectionPace(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._topology = shared.topology
+        self._store = shared.store
+        self._now = shared.now
         self.steps = 0
         self.portion = PAGE_NAMES  # names in a page or a frame, in this step
         self._account = self._store.budget.account(lambda: self._now.now_ms)

@@ -20,7 +20,7 @@ from typing import Protocol
 
 from ringwise.core import turn_end
 from ringwise.core.handoff.hints import HintedHandoff
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.timers import SOON
 
@@ -49,7 +49,7 @@ class _Question:
     log_position: int = -1  # up to which the log has to be on the disk
 
 
-class QuiescenceBarrier(NodeProtocol):
+class QuiescenceBarrier:
     """Tells when all work that was under way on this node at some moment has finished.
 
     A *question* is one call of `ask` that waits for this. Questions are few, because each member of the cluster asks one at a
@@ -69,7 +69,12 @@ class QuiescenceBarrier(NodeProtocol):
         takes the id of one of this node's requests. It returns whether such an operation began no later than that request,
         and is still unfinished.
         """
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._store = shared.store
+        self._timers = shared.timers
+        self._turn = shared.turn
+        self._loader = shared.loader
         self._hints = hints
         self._background = background
         self._has_steps = has_steps

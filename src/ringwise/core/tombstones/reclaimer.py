@@ -34,8 +34,9 @@ from ringwise.core.data.record import CHECKSUM, size_of
 from ringwise.core.fibers import wait
 from ringwise.core.jobs.job import never
 from ringwise.core.jobs.remote import NoAnswer, Remote, RemoteFailed
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.internal_keys import origin_of
+from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Row, encode_rows
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
@@ -114,7 +115,7 @@ class Candidate(NamedTuple):
 Copies = list[tuple[Candidate, list[NodeId]]]  # Each candidate comes with the peers that have a copy.
 
 
-class Reclaimer(NodeProtocol):
+class Reclaimer:
     """Frees the space of expired values while tombstone collection has to wait for members of the cluster that are down.
 
     If these *absent* members cannot have heard of a key, it replaces the key's expired record by its *remainder*: the same
@@ -131,7 +132,17 @@ class Reclaimer(NodeProtocol):
         local: LocalTombstones,
         linearizable: LinearizableKeys,
     ) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._dots = shared.dots
+        self._clock = shared.clock
+        self._now = shared.now
+        self._config = shared.config
+        self._journal = shared.journal
+        self._loader = shared.loader
         self._contacts = contacts
         self._barrier = barrier
         self._local = local
@@ -343,7 +354,7 @@ class Reclaimer(NodeProtocol):
 
         The message gets no reply if this node refuses its topology epoch. The peer then times out.
         """
-        if message.absent and not self._refuse_epoch(message.epoch):
+        if message.absent and not messages.refuse_epoch(message.epoch, self._topology.epoch):
             self._when_quiescent(
                 link.peer, message.id, message.absent, lambda reply: self._peers.post(link, encode(reply))
             )

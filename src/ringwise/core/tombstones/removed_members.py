@@ -17,7 +17,7 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
 from ringwise.core.hybrid_clock import stamp_at
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.tombstones.local_tombstones import DeadRecord
 
 WAITING_MAX = 64  # collections, whose states stay in memory. Then the collector looks for no more
@@ -30,7 +30,7 @@ class _Run(NamedTuple):
     ranks: range
 
 
-class RemovedMembers(NodeProtocol):
+class RemovedMembers:
     """Lists the members that were removed from collections, so that tombstone collection can drop the tombstones of these
     members.
 
@@ -38,7 +38,10 @@ class RemovedMembers(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._live = shared.buckets.live
+        self._now = shared.now
+        self._config = shared.config
+        self._loader = shared.loader
         self.waiting: dict[bytes, _Run] = {}  # by row key
 
     @property

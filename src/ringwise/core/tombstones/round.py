@@ -24,7 +24,7 @@ from typing import Any, TypeAlias
 
 from ringwise.core.jobs.job import Job
 from ringwise.core.jobs.question import Question
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import (
     CheckReply,
     CheckTombstones,
@@ -55,7 +55,7 @@ class RoundFailed(Exception):
         self.members = set(members)
 
 
-class Round(NodeProtocol):
+class Round:
     """Runs one round of tombstone collection: it checks some *dead records*, those of deleted or expired keys, with all their
     owners, and has them dropped.
 
@@ -66,7 +66,12 @@ class Round(NodeProtocol):
     def __init__(
         self, shared: SharedState, job: Job, local: LocalTombstones, pace: CollectionPace, candidates: Candidates
     ) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
+        self._clock = shared.clock
+        self._now = shared.now
+        self._config = shared.config
         self._job = job
         self._local = local
         self._pace = pace

@@ -19,7 +19,7 @@ from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.replaced_types import replaced_types
 from ringwise.core.data.keys import extra_room_of
 from ringwise.core.local.interface import DueCallback
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.timers import SOON
 from ringwise.core.tombstones.expired_fields import ExpiredFields
@@ -66,7 +66,7 @@ class Candidates:
             self.room = min(self.room + keys, ROUND_KEYS_MAX - len(self.records))
 
 
-class DeadRecordSearch(NodeProtocol):
+class DeadRecordSearch:
     """Finds dead records for tombstone collection, in the slots of which this node is the first owner.
 
     A *dead record* is that of a deleted or expired key, or of a member that was removed from a collection. The *expiry index*
@@ -86,7 +86,10 @@ class DeadRecordSearch(NodeProtocol):
         on_page: Callable[[], None],
     ) -> None:
         """Creates the search. It calls `on_page` whenever it has finished a page."""
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._now = shared.now
+        self._config = shared.config
         self._local = local
         self._fields = fields
         self._purges = purges

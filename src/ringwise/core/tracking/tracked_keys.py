@@ -23,7 +23,7 @@ from typing import Protocol
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, extra_room_of, key_of
-from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.local.shared_state import SharedState, TopologyChange
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Changed, KeyChange, NodeId, Watch, encode
 from ringwise.core.timers import SOON
@@ -81,7 +81,7 @@ class _Gathered:
     checksums: dict[NodeId, bytes] = field(default_factory=dict)
 
 
-class TrackedKeys(NodeProtocol):
+class TrackedKeys:
     """Keeps the keys that this node's clients may have cached (`CLIENT TRACKING`), and invalidates them when they change.
 
     This node *watches* the keys: it asks their owners to report changes. A client may also track all keys with certain
@@ -90,7 +90,10 @@ class TrackedKeys(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._clock = shared.clock
+        self._now = shared.now
         self.items_max = ITEMS_MAX
         self.trackers: dict[Tracker, None] = {}
         self.entries: OrderedDict[bytes, _Entry] = OrderedDict()  # by row key
@@ -107,8 +110,8 @@ class TrackedKeys(NodeProtocol):
         self._unwatched: list[bytes] = []  # row keys of which no owner is up
         self._confirmations: list[tuple[dict[NodeId, int], Callable[[], None]]] = []
         self._probe_ms = 0.0
-        self._discarded = Discarded(self._timers)
-        self._timer = self._timers.add(self._go_on)
+        self._discarded = Discarded(shared.timers)
+        self._timer = shared.timers.add(self._go_on)
 
     @property
     def prefixes(self) -> set[bytes]:
@@ -339,12 +342,12 @@ class TrackedKeys(NodeProtocol):
         if not self.trackers:
             return inf
         now_ms = self._now.now_ms
-        silent_ms = self._now.now_ms - self._timeout_ms
+        silent_ms = self._now.now_ms - self._peers.timeout_ms
         has_silent_owner = any(each.heard_ms < silent_ms for each in self._owners.values())
         if self._owners and (self._up != self._members_up() or has_silent_owner):
             self._restart()
         if now_ms >= self._probe_ms:
-            self._probe_ms = now_ms + min(PROBE_MS, self._timeout_ms / 4)
+            self._probe_ms = now_ms + min(PROBE_MS, self._peers.timeout_ms / 4)
             for node in list(self._owners):
                 self._send(node, [])
         self._evict()
@@ -354,7 +357,9 @@ class TrackedKeys(NodeProtocol):
         if self.items > self.items_max:
             return SOON
         gathered_ms = next((each.until_ms for each in self._gathered.values()), inf)
-        return min(self._probe_ms, gathered_ms, *(each.heard_ms + self._timeout_ms for each in self._owners.values()))
+        return min(
+            self._probe_ms, gathered_ms, *(each.heard_ms + self._peers.timeout_ms for each in self._owners.values())
+        )
 
     def _evict(self) -> None:
         unwatched = self._unwatched

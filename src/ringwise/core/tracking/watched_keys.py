@@ -18,7 +18,7 @@ from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, is_memory
 from ringwise.core.data.merging.field_times import Expired, expiries_around
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.data.record import CHECKSUM
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.internal_keys import is_internal_key
 from ringwise.core.peers.chunks import row_keys_in
 from ringwise.core.peers.messages import ANY_BUCKET, Changed, KeyChange, NodeId, Watch
@@ -68,7 +68,7 @@ class _Watcher:
         return key.startswith((*of_bucket, *self.prefixes.get(ANY_BUCKET, ()))) and not is_internal_key(key)
 
 
-class WatchedKeys(NodeProtocol):
+class WatchedKeys:
     """Reports changes and expiries of this owner's keys to the nodes that watch them.
 
     A node *watches* the keys, or key prefixes, that its clients cache (`CLIENT TRACKING`). A *row key* is a key with its
@@ -76,12 +76,19 @@ class WatchedKeys(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._buckets = shared.buckets
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._now = shared.now
+        self._journal = shared.journal
+        self._loader = shared.loader
         self.watchers: dict[NodeId, _Watcher] = {}
         self._count = 0  # the number of keys of all watchers
         self._expired_until = 0  # Expiries are reported up to this time, in units of GRID_MS.
-        self._discarded = Discarded(self._timers)
-        self._timer = self._timers.add(self._report_expired)
+        self._discarded = Discarded(shared.timers)
+        self._timer = shared.timers.add(self._report_expired)
 
     def receive(self, node: NodeId, message: Watch, send: Send) -> None:
         watcher = self.watchers.get(node)
@@ -208,7 +215,7 @@ class WatchedKeys(NodeProtocol):
     def _report_expired(self) -> float:
         if not self.watchers:
             return inf
-        silent_ms = self._now.now_ms - SILENT_TIMEOUTS * self._timeout_ms
+        silent_ms = self._now.now_ms - SILENT_TIMEOUTS * self._peers.timeout_ms
         for node in [node for node, watcher in self.watchers.items() if watcher.heard_ms < silent_ms]:
             self._forget(node)
         first, last = self._expired_until + 1, self._now.wall_ms // GRID_MS

@@ -36,7 +36,7 @@ from ringwise.core.errors import (
     UnknownOutcome,
 )
 from ringwise.core.fibers import Future, Work, wait
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.internal_keys import decision_key
 from ringwise.core.peers.messages import ABORT, ORDER, RELEASE, NodeId, ParticipantReply, ParticipantRequest
 from ringwise.core.replication.forwarding import OWNER_TROUBLE
@@ -93,7 +93,7 @@ class Lessons:
     is_impatient: bool = False  # It turns to another leaseholder as soon as one is quiet.
 
 
-class Transactions(NodeProtocol):
+class Transactions:
     """Starts the attempts of the transactions that this node coordinates, and holds what they share."""
 
     def __init__(
@@ -106,15 +106,20 @@ class Transactions(NodeProtocol):
         locking: Locking,
         after_turn: Callable[[Work], None],
     ) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._dots = shared.dots
+        self._clock = shared.clock
+        self._rng = shared.rng
         self.routes = routes
         self.participants = participants
         self.requests = requests
         self.locking = locking
         self._forming = forming
         self.repeated = 0  # So many attempts have failed, and were followed by another one.
-        self.batches = StepBatches(after_turn, self._timers, self._now)
-        self.contended = ContendedGroups(self._now)
+        self.batches = StepBatches(after_turn, shared.timers, shared.now)
+        self.contended = ContendedGroups(shared.now)
 
     def attempt(self, bucket: Bucket, level: Level, lessons: Lessons) -> Attempt:
         """Returns a new attempt to run a transaction, at a consistency level of at least `strong`. The call first waits until

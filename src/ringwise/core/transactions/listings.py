@@ -20,7 +20,7 @@ from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consensus.phantoms import NOTED_MAX
 from ringwise.core.errors import Busy, Flushed, QuorumNotReached
 from ringwise.core.fibers import wait_for_each
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import ABORT, ALIVE, WATCH, ParticipantRequest
 from ringwise.core.transactions.requests import Contacts, ParticipantRequests, Reply
 
@@ -81,14 +81,18 @@ class Listing:
         self._contacts.end(ABORT)
 
 
-class Watcher(NodeProtocol):
+class Watcher:
     """Watches key patterns at this node for the transactions of all nodes, and reports the matching keys to them."""
 
     def __init__(self, shared: SharedState, acceptor: StepAcceptor, requests: ParticipantRequests) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._now = shared.now
+        self._config = shared.config
         self._acceptor = acceptor
         self._phantoms = acceptor.phantoms
-        self._timer = self._timers.add(self._drop_silent)
+        self._timer = shared.timers.add(self._drop_silent)
         requests.servers[WATCH] = self._serve
         requests.hearers.append(self._hear)
 
@@ -100,7 +104,7 @@ class Watcher(NodeProtocol):
             return
         if not asked.number and (in_use := self._acceptor.keys_in_use()) is not None:
             self._phantoms.begin(request.decision, asked.pattern, bucket.prefix, in_use, now_ms)
-            self._timer.after(self._timeout_ms)
+            self._timer.after(self._peers.timeout_ms)
         watch = self._phantoms.watches.get((request.decision, asked.pattern))
         if watch is None or asked.epoch != self._topology.epoch or len(watch.keys) > NOTED_MAX:
             reply(Busy(NOT_WATCHED))
@@ -116,5 +120,5 @@ class Watcher(NodeProtocol):
             self._phantoms.end(name)
 
     def _drop_silent(self) -> float:
-        self._phantoms.drop_silent(self._now.now_ms - self._timeout_ms)
-        return min((each.heard_ms for each in self._phantoms.watches.values()), default=inf) + self._timeout_ms
+        self._phantoms.drop_silent(self._now.now_ms - self._peers.timeout_ms)
+        return min((each.heard_ms for each in self._phantoms.watches.values()), default=inf) + self._peers.timeout_ms

@@ -22,7 +22,7 @@ from operator import attrgetter
 from ringwise.core import turn_end
 from ringwise.core.leases.granter import Granter
 from ringwise.core.local.locked_groups import lock_name
-from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.local.shared_state import SharedState, TopologyChange
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import EndLock, GroupLock, LockStands, NodeId, TakeLock, encode
 from ringwise.core.timers import SOON
@@ -100,7 +100,7 @@ def _is_of_leaseholder(lock: GroupLock) -> bool:
     return lock.delays_sets and not lock.exclusive
 
 
-class LockManager(NodeProtocol):
+class LockManager:
     """Grants transactions their locks on the groups of keys that this node owns. Locks that conflict are granted in the order
     of their arrival.
 
@@ -109,14 +109,18 @@ class LockManager(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, updates: Updates, granter: Granter) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._now = shared.now
+        self._timers = shared.timers
+        self._turn = shared.turn
+        self._locked = shared.locked
         self._updates = updates
         self._granter = granter
         self.entries: dict[bytes, _Entry] = {}
         self._queues = _Queues()
         self._arrivals = count()
         self._active: set[_Entry] = set()  # These have a request to answer, or are neither blocked nor held.
-        self._check_ms = CHECK_SHARE * self._config.request_timeout_ms
+        self._check_ms = CHECK_SHARE * shared.config.request_timeout_ms
         self._deadlines = self._timers.watch(self.entries, self._check_ms, self._check)
         self._turn.on(turn_end.LOCKS, self._advance)
 
@@ -233,12 +237,14 @@ class LockManager(NodeProtocol):
         """
         while entry.with_steps and not self._updates.leaseholder.has_step_on(entry.with_steps[-1], entry.enforced_ms):
             entry.with_steps.pop()
-        return not (entry.with_steps or entry.leased) or self._now.now_ms >= entry.enforced_ms + self._timeout_ms
+        return not (entry.with_steps or entry.leased) or self._now.now_ms >= entry.enforced_ms + self._peers.timeout_ms
 
     def _check(self, entry: _Entry) -> float:
         now_ms = self._now.now_ms
         lock = self._locked.locks.get(entry.decision)
-        lapses_ms = min(entry.heard_ms + self._timeout_ms, entry.enforced_ms + LIFE_TIMEOUTS * self._timeout_ms)
+        lapses_ms = min(
+            entry.heard_ms + self._peers.timeout_ms, entry.enforced_ms + LIFE_TIMEOUTS * self._peers.timeout_ms
+        )
         if now_ms >= lapses_ms:
             self.end(entry.decision)
             return inf

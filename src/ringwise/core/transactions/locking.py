@@ -16,7 +16,7 @@ from math import inf
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.fibers import Future, Work
 from ringwise.core.local.locked_groups import lock_name
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.internal_keys import decision_key
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, EndLock, GroupLock, LockStands, NodeId, TakeLock, encode
@@ -76,16 +76,22 @@ class _Lease:
     has_queued: bool = False
 
 
-class Locking(NodeProtocol):
+class Locking:
     """Takes and renews the locks of the transactions that this node coordinates. A lock covers *groups*, each of which is the
     keys that share a hash tag.
     """
 
     def __init__(self, shared: SharedState, manager: LockManager) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._dots = shared.dots
+        self._clock = shared.clock
+        self._now = shared.now
+        self._config = shared.config
+        self._long_steps = shared.long_steps
         self._manager = manager
         self.leases: dict[bytes, _Lease] = {}  # by the key of the decision
-        self._deadlines = self._timers.watch(self.leases, self._config.hedge_ms, self._check)
+        self._deadlines = shared.timers.watch(self.leases, self._config.hedge_ms, self._check)
 
     def lock(self, decision: bytes, bucket: Bucket, wanted: LockSet) -> bool:
         """Locks the `wanted` groups at one owner after another, and waits for that on a fiber. Returns whether the call had
@@ -97,14 +103,14 @@ class Locking(NodeProtocol):
         lease = self.leases[decision] = _Lease(decision, self._now.now_ms)
         self._deadlines.note_new()
         for owner in filter(self._may_wait_for, self._in_order(locks)):
-            patience_ms = self._hedge_ms([owner]) * 2**wanted.slow_owners
+            patience_ms = self._peers.hedge_ms([owner]) * 2**wanted.slow_owners
             lease.owners.append(owner)
             lease.granted = Future()
             lease.answer_ms = self._now.now_ms + patience_ms
             if lease.has_queued:
                 self._deadlines.wake()
             self._ask(owner, decision, locks[owner])
-            if not lease.granted.get() and patience_ms < self._timeout_ms:
+            if not lease.granted.get() and patience_ms < self._peers.timeout_ms:
                 wanted.slow_owners += 1
         lease.granted = None
         return lease.has_queued

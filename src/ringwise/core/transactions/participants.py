@@ -15,7 +15,6 @@ from msgspec import msgpack
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.errors import Busy, Failure, QuorumNotReached, TooLate
 from ringwise.core.events.publisher import KeyEvents
-from ringwise.core.local.shared_state import NodeProtocol
 from ringwise.core.operations.group import WorkingCopies
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import ALIVE, RELEASE, WORKING, NodeId, ParticipantReply, ParticipantRequest, encode
@@ -38,7 +37,7 @@ class _Lease:
     commits: bool | None = None  # It is set when the coordinator has told the outcome.
 
 
-class Participants(NodeProtocol):
+class Participants:
     """Keeps the *participants* at this node, each of which is the share of one transaction that this node runs. Serves the
     *orders* (requests) that the transactions' coordinators send to them.
 
@@ -49,7 +48,13 @@ class Participants(NodeProtocol):
     def __init__(
         self, tools: Tools, routes: Routes, events: KeyEvents, runner_for: Callable[[WorkingCopies], ItemRunner]
     ) -> None:
-        super().__init__(tools.shared)
+        self._shared = tools.shared
+        self._peers = tools.shared.peers
+        self._buckets = tools.shared.buckets
+        self._clock = tools.shared.clock
+        self._now = tools.shared.now
+        self._timers = tools.shared.timers
+        self._config = tools.shared.config
         self._tools = tools
         self._routes = routes
         self._events = events
@@ -148,7 +153,7 @@ class Participants(NodeProtocol):
 
     def _check(self, lease: _Lease) -> float:
         now_ms = self._now.now_ms
-        silent_ms = lease.heard_ms + self._timeout_ms
+        silent_ms = lease.heard_ms + self._peers.timeout_ms
         if now_ms >= self._next_renewal_ms:
             self._renew_all()
         if now_ms >= silent_ms and not lease.is_working:

@@ -9,7 +9,7 @@ from typing import ClassVar, TypeAlias
 from msgspec import structs
 
 from ringwise.core.errors import Failure
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import (
     ABORT,
@@ -32,19 +32,23 @@ Then: TypeAlias = Callable[[ParticipantReply | None], None]  # None says that th
 _WORDS = frozenset((ALIVE, ABORT, RELEASE))  # These get no reply.
 
 
-class ParticipantRequests(NodeProtocol):
+class ParticipantRequests:
     """Receives the requests of transactions' coordinators, and keeps this node's own `Contacts` alive. Other protocols add
     themselves to `servers`, by the kind of request, and to `hearers` for notices without a reply.
     """
 
     def __init__(self, shared: SharedState, participants: Participants) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._clock = shared.clock
+        self._now = shared.now
+        self._config = shared.config
         self._participants = participants
         self.servers: dict[int, Callable[[ParticipantRequest, Reply], None]] = {}
         self.hearers: list[Callable[[bytes, int], None]] = [participants.hear]
         self.open: dict[Contacts, Contacts] = {}  # The oldest come first.
         renewal_ms = RENEWAL_SHARE * self._config.request_timeout_ms
-        self.deadlines = self._timers.watch(self.open, renewal_ms, Contacts.keep_alive)
+        self.deadlines = shared.timers.watch(self.open, renewal_ms, Contacts.keep_alive)
 
     @property
     def is_quiescent(self) -> bool:

@@ -17,7 +17,7 @@ from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Failure
 from ringwise.core.fibers import wait
 from ringwise.core.leases.granter import BULK_ID
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.peers.link import Link
@@ -48,7 +48,7 @@ class TransactionLease:
         """
 
 
-class Voter(NodeProtocol):
+class Voter:
     """Acts as this owner's Paxos acceptor for transactions. It compares their checksums with its own records, promises their
     ballots, and accepts their changes.
 
@@ -58,7 +58,17 @@ class Voter(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, acceptor: StepAcceptor) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
+        self._clock = shared.clock
+        self._now = shared.now
+        self._timers = shared.timers
+        self._config = shared.config
+        self._loader = shared.loader
+        self._pending_groups = shared.pending_rows.groups
+        self._long_steps = shared.long_steps
         self._acceptor = acceptor
         self._granter = acceptor.granter
         self._loading: set[bytes] = set()  # These ballots have requests that wait for the disk, and are still wanted.
@@ -233,7 +243,7 @@ class Voter(NodeProtocol):
             del self.leases[message.ballot]
 
     def _check(self, lease: TransactionLease) -> float:
-        if self._now.now_ms < (due_ms := lease.renewed_ms + self._timeout_ms):
+        if self._now.now_ms < (due_ms := lease.renewed_ms + self._peers.timeout_ms):
             return due_ms
         del self.leases[lease.ballot]
         self._granter.lapse(lease, lease.names)

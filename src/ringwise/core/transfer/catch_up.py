@@ -33,7 +33,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.jobs.job import Job
 from ringwise.core.jobs.remote import RemoteFailed
 from ringwise.core.local.incoming import successor
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.transfer.fetch_responder import FetchResponder
@@ -92,7 +92,7 @@ Work = Callable[[Job, MissingChanges], bytes | None]  # returns the merged state
 RunTransfer = Callable[[Transfer, bytes], Transferred]  # also gets the result of an earlier transfer of the key, or b""
 
 
-class CatchUp(NodeProtocol):
+class CatchUp:
     """Gets the changes of a large collection that this node lacks from another owner, the *peer*. Also answers such questions
     of other nodes.
 
@@ -101,7 +101,16 @@ class CatchUp(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, staged: StagedCopies) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._clock = shared.clock
+        self._now = shared.now
+        self._timers = shared.timers
+        self._journal = shared.journal
+        self._loader = shared.loader
         self.staged = staged
         self._under_way: dict[tuple[bytes, bytes, bool], MissingChanges] = {}  # by source, row key and `is_stored`
         self._transfers = TransferQueue(shared)
@@ -112,7 +121,7 @@ class CatchUp(NodeProtocol):
         """Returns whether a transfer of this collection has been running or waiting for a quarter of a request timeout. This
         node then lacks so much that a request should not wait for it.
         """
-        return self._transfers.has_since(row_key, self._now.now_ms - self._timeout_ms / 4)
+        return self._transfers.has_since(row_key, self._now.now_ms - self._peers.timeout_ms / 4)
 
     def is_backlogged(self, row_key: bytes, local: bytes) -> bool:
         """Returns whether this node should refuse further deltas of a collection, so that their senders keep them as hints.
@@ -220,7 +229,7 @@ class CatchUp(NodeProtocol):
             if not collection_sync.is_stub(record):
                 return self._merge(job, missing, patches.expanded(local, record))
         if replaced_types(local):  # The peer has probably just purged them, and then few pages differ (S10).
-            self._timers.after(self._timeout_ms / 4, missing.note_slow)
+            self._timers.after(self._peers.timeout_ms / 4, missing.note_slow)
         else:
             missing.note_slow()
         if not self._responder.goes_by_ranges(missing.row_key, local):

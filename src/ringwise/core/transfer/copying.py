@@ -26,7 +26,7 @@ from ringwise.core.errors import Busy, Failure, QuorumNotReached, WritesStopped
 from ringwise.core.fibers import Future, Semaphore, Work
 from ringwise.core.jobs.job import Job, never
 from ringwise.core.jobs.question import Question
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.table import failure_of
 from ringwise.core.peers import messages
@@ -68,20 +68,24 @@ class _Attempt(NamedTuple):
     ended_ms: float
 
 
-class Copying(NodeProtocol):
+class Copying:
     """Builds large collections for commands such as COPY, and sends them in parts to the owners of the target key.
 
     The owners *stage* such a *large copy*: they keep it aside, invisible, until the command stores it under the key.
     """
 
     def __init__(self, shared: SharedState, local: StagedCopies) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._now = shared.now
+        self._long_steps = shared.long_steps
         self.local = local
         self._owners = _Owners(shared, local)
-        self._building = Semaphore(BUILT_AT_ONCE, partial(self._timers.after, 0))
+        self._building = Semaphore(BUILT_AT_ONCE, partial(shared.timers.after, 0))
         self._attempts: dict[int, _Attempt] = {}  # by the identity of their command
         self._earlier: dict[int, _Earlier] = {}  # by the identity of their command, the oldest first
-        self._timer = self._timers.add(self._forget_attempts)
+        self._timer = shared.timers.add(self._forget_attempts)
 
     def stage(
         self, bucket: Bucket, key: bytes, content: Content, level: Level, then: Callable[[Outcome], None]
@@ -149,7 +153,7 @@ class Copying(NodeProtocol):
         """Forgets the outcomes of old attempts to stage a copy, because the owners have dropped those copies by now. Returns
         the time at which the next outcome expires.
         """
-        kept_ms = KEPT_TIMEOUTS * self._timeout_ms
+        kept_ms = KEPT_TIMEOUTS * self._peers.timeout_ms
         since_ms = self._now.now_ms - kept_ms
         self._attempts = {key: each for key, each in self._attempts.items() if each.ended_ms > since_ms}
         self._earlier = {key: each for key, each in self._earlier.items() if key in self._attempts}
@@ -167,13 +171,15 @@ class Copying(NodeProtocol):
         self._owners.ask(owners, question, 0.5, lambda answers: then({*answers.values()} == {messages.LACKING}))
 
 
-class _Owners(NodeProtocol):
+class _Owners:
     """Sends the messages that copy a large collection to the owners of the target key, which may include this node. A slow
     answer to these messages does not make this node suspect the owner (R6).
     """
 
     def __init__(self, shared: SharedState, local: StagedCopies) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._now = shared.now
         self._local = local
 
     def ask(
@@ -186,7 +192,7 @@ class _Owners(NodeProtocol):
         """Sends a message to these owners, and calls `then` with the answer of each: 0, or a code of refusal. An owner that
         is down, or silent for `timeouts` request timeouts, counts as NOT_READY.
         """
-        end_ms = self._now.now_ms + timeouts * self._timeout_ms
+        end_ms = self._now.now_ms + timeouts * self._peers.timeout_ms
         self._shared.jobs.start(lambda job: then(self._answers(job, owners, message, end_ms)), holds_records=never)
 
     def _answers(self, job: Job, owners: Sequence[NodeId], message: NextChunk | FindStaged, end_ms: float) -> Answers:
@@ -204,13 +210,13 @@ class _Owners(NodeProtocol):
         def is_over() -> bool:
             return self._now.now_ms >= end_ms or not any(map(is_awaited, questions))
 
-        while not job.wait_until(is_over, min(end_ms, self._now.now_ms + self._timeout_ms)):
+        while not job.wait_until(is_over, min(end_ms, self._now.now_ms + self._peers.timeout_ms)):
             for question in filter(is_awaited, sent):
                 question.send()
         return {each.peer: messages.NOT_READY if each.reply is None else each.reply.refused for each in questions}
 
 
-class _Copy(NodeProtocol):
+class _Copy:
     """Builds one copy of a large collection on the fiber of a job, and sends it in *chunks*, each of which has some of the
     members. The owners of the target key *stage* the copy: they keep it aside until the command stores it under that key.
     """
@@ -218,13 +224,18 @@ class _Copy(NodeProtocol):
     def __init__(
         self, shared: SharedState, job: Job, owners: _Owners, bucket: Bucket, key: bytes, level: Level
     ) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
+        self._dots = shared.dots
+        self._clock = shared.clock
+        self._conditions = shared.conditions
         self._job = job
         self._owners = owners
         self._level = level
         self._slot = bucket.slot_of(key)
         self._row_key = bucket.row_key(key)
-        self._bytes_max = self._config.collection_limit(in_pages=True)
+        self._bytes_max = shared.config.collection_limit(in_pages=True)
 
     def build(self, content: Content) -> Outcome:
         """Builds the whole copy from `content`, and sends it to the owners chunk by chunk. Returns a `Staged` or a Failure,

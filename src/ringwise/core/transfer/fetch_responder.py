@@ -16,7 +16,7 @@ from ringwise.core.data.collections.collection_supplement import supplement
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, may_have_pages
 from ringwise.core.data.record import CHECKSUM_BYTES, encoded
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Fetch, FetchReply, encode
@@ -36,7 +36,7 @@ class _Supplement:
     is_sent: bool = False  # up to its last page
 
 
-class FetchResponder(NodeProtocol):
+class FetchResponder:
     """Answers the peers that fetch the changes that they lack of a large collection. A peer fetches an answer in *pages* of
     PAGE_BYTES, and this node keeps the answer meanwhile.
 
@@ -46,12 +46,17 @@ class FetchResponder(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._now = shared.now
+        self._loader = shared.loader
         self._supplements: dict[tuple[bytes, bytes], _Supplement] = {}  # by row key and question
         self._in_progress: set[tuple[bytes, bytes]] = set()  # supplements that a worker makes
         # The states whose ranges readers compare, by row key and checksum, and when they last asked.
         self._compared: dict[tuple[bytes, bytes], tuple[bytes, float]] = {}
-        self._timer = self._timers.add(self._drop_old)
+        self._timer = shared.timers.add(self._drop_old)
 
     def goes_by_ranges(self, row_key: bytes, record: bytes) -> bool:
         """Returns whether this record is so large that the nodes compare ranges, rather than send a supplement. One such

@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.transfer.catch_up import CatchUp
 
@@ -32,13 +32,16 @@ class _Purge:
     answered: list[NodeId]
 
 
-class Purges(NodeProtocol):
+class Purges:
     """Runs this node's purges, which rewrite a large collection without its expired or replaced members. If one fails, the
     store or the collector of tombstones asks again.
     """
 
     def __init__(self, shared: SharedState, catch_up: CatchUp) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
+        self._now = shared.now
         self._catch_up = catch_up
         self._running: set[bytes] = set()  # row keys
 

@@ -40,7 +40,7 @@ from ringwise.core.fibers import Cancelled
 from ringwise.core.hybrid_clock import STAMPS_END
 from ringwise.core.jobs.job import Job
 from ringwise.core.local.interface import Ingestion, LogFailed
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.chunks import encode_rows
 from ringwise.core.transfer.task_notes import TaskNote, TaskNotes
 from ringwise.wire.frame import MEMBER_FRAME_BYTES_MAX
@@ -75,7 +75,7 @@ class _Stream:
     used_ms: float = 0.0
 
 
-class RestoreReceiver(NodeProtocol):
+class RestoreReceiver:
     """Stores the rows that the command `ringwise restore` sends to this node.
 
     The command divides the backup into *tasks*. The batches of one task for this node form a *stream*. A *note* records that
@@ -84,7 +84,16 @@ class RestoreReceiver(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._clock = shared.clock
+        self._now = shared.now
+        self._conditions = shared.conditions
+        self._journal = shared.journal
+        self._loader = shared.loader
         self.notes = TaskNotes(self._store.compute)
         self._streams: dict[bytes, _Stream] = {}
         self.update_condition()

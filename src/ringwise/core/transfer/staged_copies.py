@@ -21,7 +21,7 @@ from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import CHECKSUM, state_of
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.table import MISTAKES, failure_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
@@ -50,7 +50,7 @@ class _Copy:
         return sum(tree.memory_bytes for tree in self.growing.trees)
 
 
-class StagedCopies(NodeProtocol):
+class StagedCopies:
     """Receives copies of large collections, such as those of COPY, whose target key this node owns. A copy comes in *chunks*,
     each of which has some of the members.
 
@@ -68,11 +68,19 @@ class StagedCopies(NodeProtocol):
         yet (R12). `is_proposed` gets a row key. It tells whether this node has itself proposed a change of that key, and may
         still store the change.
         """
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._now = shared.now
+        self._config = shared.config
+        self._conditions = shared.conditions
+        self._loader = shared.loader
         self._is_pending = is_pending
         self._is_proposed = is_proposed
         self._copies: dict[bytes, _Copy] = {}  # by actor
-        self._timer = self._timers.add(self._drop_ended)
+        self._timer = shared.timers.add(self._drop_ended)
 
     def receive(self, link: Link, message: NextChunk | FindStaged) -> None:
         self.answer(message, lambda refused: self._peers.post(link, encode(StagedReply(message.id, refused))))
@@ -207,7 +215,7 @@ class StagedCopies(NodeProtocol):
     def _drop_ended(self) -> float:
         """Drops the staged copies that were placed, or that have been unused for too long. Returns the time of the next check."""
         for actor, copy in list(self._copies.items()):
-            is_old = copy.used_ms + KEPT_TIMEOUTS * self._timeout_ms < self._now.now_ms
+            is_old = copy.used_ms + KEPT_TIMEOUTS * self._peers.timeout_ms < self._now.now_ms
             if not copy.is_busy and (self._is_placed(actor, copy) or (is_old and not self._is_pending(copy.slot))):
                 self._drop(actor)
         return self._now.now_ms + LOOK_MS if self._copies else inf

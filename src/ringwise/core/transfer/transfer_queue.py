@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from math import inf
 
 from ringwise.core.jobs.job import Job
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 
 TRANSFERS_MAX = 4  # for records, and as many for readers: a damaged record must not wait for a transfer that needs it
 
@@ -28,13 +28,15 @@ class Permit:
     result: bytes = b""  # The job sets it.
 
 
-class TransferQueue(NodeProtocol):
+class TransferQueue:
     """Lets only a few transfers run at a time, and queues the others. A *transfer* builds a new record of one large
     collection in the background, usually from another owner's copy.
     """
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._now = shared.now
+        self._timers = shared.timers
+        self._config = shared.config
         self.running: list[Permit] = []
         self._waiting: list[Permit] = []
 

@@ -29,7 +29,7 @@ from ringwise.core.data.merging.long_join import (
 )
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.jobs.job import Job
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 
 LOGGED_BYTES_MAX = 2 * 1024 * 1024  # of pages in memory that the log gets with a head: some milliseconds
 MIRRORS_MAX = 3  # each further one has most of the writes that came during the one before
@@ -42,7 +42,7 @@ class Transferred(NamedTuple):
     joined: bytes | None  # None: the peer has no such collection any more, and has sent `theirs` whole
 
 
-class Transfer(NodeProtocol):
+class Transfer:
     """Builds the new *state*, the content of the record, of one large collection in bounded memory, on the fiber of a job.
     The caller stores the result. The collection is kept in B-trees, whose changed pages go to the disk when they take too
     much memory. The methods raise a Failure or PageUnreadable if a disk fails.
@@ -50,7 +50,9 @@ class Transfer(NodeProtocol):
 
     def __init__(self, shared: SharedState, job: Job, slot: int, row_key: bytes, bytes_max: Callable[[], int]) -> None:
         """Sets up the transfer of one key. The function `bytes_max` returns how much memory the transfer may use at present."""
-        super().__init__(shared)
+        self._store = shared.store
+        self._dots = shared.dots
+        self._loader = shared.loader
         self._job = job
         self._slot = slot
         self._row_key = row_key

@@ -17,7 +17,7 @@ from ringwise.core.data.row_batch import RowBatch
 from ringwise.core.errors import Failure
 from ringwise.core.jobs.job import Job
 from ringwise.core.jobs.remote import Remote, RemoteFailed
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import GetKeptContents, GetKeptRows, KeptContents, KeptRows, encode
@@ -54,7 +54,7 @@ class DonorFailed(Failure):
         self.donor = donor
 
 
-class KeptRowSender(NodeProtocol):
+class KeptRowSender:
     """Sends other nodes the rows of a snapshot that this node has opened for `ringwise undo`.
 
     The snapshot has the buckets that one *flush*, such as a FLUSHDB, has emptied.
@@ -62,7 +62,9 @@ class KeptRowSender(NodeProtocol):
 
     def __init__(self, shared: SharedState, snapshot_of: Callable[[int], KeptSnapshot | None]) -> None:
         """Keeps `snapshot_of`, which takes the number of a flush, and returns its snapshot, or None if that is not open."""
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._store = shared.store
+        self._config = shared.config
         self._snapshot_of = snapshot_of
 
     def send_contents(self, link: Link, question: GetKeptContents) -> None:

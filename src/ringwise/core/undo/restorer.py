@@ -17,7 +17,7 @@ from typing import Any, Protocol
 from ringwise.core.cluster.document import NodeId
 from ringwise.core.data.row_batch import RowBatch
 from ringwise.core.jobs.job import Job, never
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.undo.kept_rows import DonorFailed, fetch_contents, fetch_rows
 from ringwise.core.undo.order import Order, Progress, Tally
 from ringwise.core.undo.writer import KeyWriter, Means, Stopped
@@ -66,7 +66,7 @@ class OldCopies(Protocol):
     def close(self) -> None: ...
 
 
-class Restorer(NodeProtocol):
+class Restorer:
     """Starts the jobs that carry out *orders*. An order asks this node to write back the keys that an emptied bucket had in
     some slots.
 
@@ -74,7 +74,7 @@ class Restorer(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, means: Means) -> None:
-        super().__init__(shared)
+        self._shared = shared
         self._means = means
 
     def start(self, order: Order, copies: OldCopies, why_stop: Callable[[], str]) -> Progress:
@@ -105,7 +105,7 @@ class Restorer(NodeProtocol):
         return progress
 
 
-class _Work(NodeProtocol):
+class _Work:
     """Carries out one *order*: writes back the keys that an emptied bucket had in some slots. It runs on the fiber of a
     background job.
     """
@@ -113,7 +113,8 @@ class _Work(NodeProtocol):
     def __init__(
         self, shared: SharedState, job: Job, order: Order, copies: OldCopies, check: Callable[[], None]
     ) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._store = shared.store
         self._job = job
         self._order = order
         self._copies = copies

@@ -24,7 +24,7 @@ from ringwise.core.data.record import FORM_AT, PLAIN, Sibling, size_of, state_of
 from ringwise.core.data.types.or_map import LIST
 from ringwise.core.errors import Busy, DisksFull, Failure, KeyTooLong, OverQuota, Refused, ValueTooLong, WrongType
 from ringwise.core.jobs.job import Job
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.copy import copied_entries, copied_values
 from ringwise.core.operations.internal_keys import is_temporary
 from ringwise.core.operations.large_copy import content_of
@@ -77,7 +77,7 @@ class _Replies(Collector):
         self._then(self)
 
 
-class KeyWriter(NodeProtocol):
+class KeyWriter:
     """Writes the saved keys of an emptied bucket into a target bucket, for `ringwise undo`. It runs on the fiber of a
     background job.
 
@@ -90,14 +90,17 @@ class KeyWriter(NodeProtocol):
 
         `check` is called between writes, and has to raise Stopped if the job is to end.
         """
-        super().__init__(shared)
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._now = shared.now
+        self._config = shared.config
         self._means = means
         self._job = job
         self._order = order
         self._check_job = check
-        job.wait_until(lambda: order.target in self._live, self._now.now_ms + self._timeout_ms)
+        job.wait_until(lambda: order.target in self._live, self._now.now_ms + shared.peers.timeout_ms)
         self._check()
-        self._bucket = next(each for each in self._buckets if each.prefix == order.target)
+        self._bucket = next(each for each in shared.buckets if each.prefix == order.target)
         is_linearizable = self._bucket.level is not None and self._bucket.level.linearizable
         self._level = LINEARIZABLE if is_linearizable else STRONG
         self._bytes_max = self._config.collection_limit(self._bucket.has_pages)

@@ -24,7 +24,7 @@ from ringwise.core.data.merging.linearizable import needs_conversion
 from ringwise.core.data.record import state_of
 from ringwise.core.data.types import or_stream
 from ringwise.core.data.types.or_map import KINDS
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Awaiting, Line, NodeId, Wake
 from ringwise.core.peers.requests import Peers
@@ -55,7 +55,7 @@ class _Heard(NamedTuple):
     at_ms: float
 
 
-class AwaitedKeys(NodeProtocol):
+class AwaitedKeys:
     """Tracks which nodes have blocked commands on the keys that this node owns, and wakes those commands. `wake_own` is
     called to wake this node's own commands.
 
@@ -65,11 +65,16 @@ class AwaitedKeys(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, wake_own: Callable[[list[Line]], None]) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._now = shared.now
+        self._turn = shared.turn
+        self._loader = shared.loader
         self._wake_own = wake_own
         self.heard: dict[bytes, dict[tuple[NodeId, str], _Heard]] = {}  # by row key, then by node and content type
-        self._journal.watched = self.heard
-        self.changed = self._journal.changed  # the awaited keys that have changed in this turn
+        shared.journal.watched = self.heard
+        self.changed = shared.journal.changed  # the awaited keys that have changed in this turn
         # The keys that were not absent when last checked. Their Wake is repeated, because it may have been lost.
         self._unsettled: dict[bytes, None] = {}
         # By row key: the time from which a stream no longer ends at the id behind which all its readers wait.
@@ -77,7 +82,7 @@ class AwaitedKeys(NodeProtocol):
         self._digests: dict[NodeId, int] = {}  # of the lines of each node
         self._agreed_ms: dict[NodeId, float] = {self._peers.me: inf}
         self._review_ms = 0.0
-        self._timer = self._timers.add(self._review)
+        self._timer = shared.timers.add(self._review)
 
     def receive(self, link: Link, message: Awaiting) -> None:
         self.note(link.peer, message.lines)

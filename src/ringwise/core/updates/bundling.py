@@ -20,7 +20,7 @@ from ringwise.core.consensus.key_queue import KeyQueue, Waiting
 from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consistency import QUORUM, RAISED_QUORUM, STRONG, Level
 from ringwise.core.errors import Failure, UnknownOutcome
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.bundle import Bundle, decode_replies
 from ringwise.core.operations.table import BUNDLE, COMMANDS
 from ringwise.core.replication.forwarding import Forwarding
@@ -35,7 +35,7 @@ BUNDLED_MAX = 64  # commands in a bundle
 BUNDLED_BYTES_MAX = 4096  # A larger command is not bundled.
 
 
-class Bundling(NodeProtocol):
+class Bundling:
     """Collects the commands on contended keys into bundles, and sends each bundle to the first owner of its key. If all
     owners do so, the key's lease no longer moves between them.
 
@@ -44,7 +44,10 @@ class Bundling(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, forwarding: Forwarding, keys: LeasedKeys, run_here: Run) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._timers = shared.timers
+        self._turn = shared.turn
         self._forwarding = forwarding
         self._keys = keys
         self._run_here = run_here

@@ -35,7 +35,7 @@ from ringwise.core.errors import (
     as_unknown,
 )
 from ringwise.core.leases.acquirer import Lease, Prepare
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.group import WideStep
 from ringwise.core.operations.receipt import StepWithReceipt
 from ringwise.core.operations.table import BUNDLE, DECIDE, HAS_PLACED, MARK, READ_LATEST
@@ -51,7 +51,7 @@ KEPT_MS = 20
 PASS_LOCKS = frozenset({DECIDE, HAS_PLACED, MARK, READ_LATEST})
 
 
-class Leaseholder(NodeProtocol):
+class Leaseholder:
     """Keeps this node's queues of *steps* (updates, MULTIs or scripts), and runs the steps under leases that the owners
     grant. There is one queue for each key in use, or for each *group*, the keys that share a hash tag.
 
@@ -69,7 +69,15 @@ class Leaseholder(NodeProtocol):
         run: Run,
         resolve: Resolve,
     ) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._live = shared.buckets.live
+        self._now = shared.now
+        self._timers = shared.timers
+        self._turn = shared.turn
+        self._config = shared.config
+        self._locked = shared.locked
         self._me = self._peers.me
         self._keys = keys
         self._leases = keys.leases

@@ -10,7 +10,7 @@ from ringwise.core.consensus.key_queue import KeyQueue, Waiting
 from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Busy, NoMajority, QuorumNotReached
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.replication.forwarding import DEADLINE_TIMEOUTS
 
 # A step may wait so many request timeouts while its key or group is in use.
@@ -21,7 +21,7 @@ PROGRESS_SHARE = 0.1  # While a step waits long, its key is checked after each s
 KEY_IS_BUSY = "other updates have held the key for a request timeout, nothing was done; try again"
 
 
-class QueueTimers(NodeProtocol):
+class QueueTimers:
     """Renews the leases of this node's queues, and enforces the deadlines of the steps in them. A *step* is an update, a
     MULTI or a script. Each *queue* has the steps that wait for the lease of one key, or of one group of keys.
     """
@@ -34,7 +34,11 @@ class QueueTimers(NodeProtocol):
         refuse: Callable[[KeyQueue, Waiting], None],
     ) -> None:
         """`refuse` takes a step that has left its queue because it is abandoned."""
-        super().__init__(shared)
+        self._store = shared.store
+        self._now = shared.now
+        self._timers = shared.timers
+        self._config = shared.config
+        self._long_steps = shared.long_steps
         self._refuse = refuse
         self._keys = keys
         self._renewal_ms = RENEWAL_SHARE * self._config.request_timeout_ms

@@ -20,7 +20,7 @@ from ringwise.core.consensus.write_barrier import is_strict
 from ringwise.core.consistency import Level
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Busy, Overloaded
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.group import WideStep, WorkingCopies
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.forwarding import Forwarding
@@ -46,7 +46,7 @@ class _NoClient(NullSink):
         """Ignores the reply, because no client waits for it."""
 
 
-class Updates(NodeProtocol):
+class Updates:
     """Runs steps if this node owns their key, and otherwise forwards them to an owner. A *step* is an update, a MULTI or a
     script, which runs under the lease of its key. Keys with the same hash tag form a *group*, and share one lease.
     """
@@ -54,8 +54,13 @@ class Updates(NodeProtocol):
     def __init__(
         self, shared: SharedState, forming: Forming, forwarding: Forwarding, keys: LeasedKeys, resolve: Resolve
     ) -> None:
-        super().__init__(shared)
-        self._me = self._peers.me
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._store = shared.store
+        self._now = shared.now
+        self._loader = shared.loader
+        self._locked = shared.locked
+        self._me = shared.peers.me
         self._forming = forming
         self._forwarding = forwarding
         self._terms = keys.terms

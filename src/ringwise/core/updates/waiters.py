@@ -30,7 +30,7 @@ from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.types.or_stream import is_for_all
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Awaiting, Line, NodeId, Wake
 from ringwise.core.updates.awaited_keys import STIRRED, TELL_MS, AwaitedKeys, digest_of, send_lines
@@ -91,7 +91,7 @@ class _Question(Struct):
     agreed: set[NodeId] = set()
 
 
-class Waiters(NodeProtocol):
+class Waiters:
     """Keeps the *waiters*, the blocked commands of this node, in lines, and tells the owners of the keys about these lines.
     An owner sends a *wake-up* for a line when the key may have something for it.
 
@@ -101,7 +101,12 @@ class Waiters(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._live = shared.buckets.live
+        self._clock = shared.clock
+        self._now = shared.now
+        self._turn = shared.turn
         self._places: dict[Waiter, _Place] = {}  # in the order of arrival
         self._lines: dict[Wanted, _Line] = {}
         self.untold: dict[_Line, None] = {}  # lines that have changed in this turn
@@ -116,7 +121,7 @@ class Waiters(NodeProtocol):
         self._owned = AwaitedKeys(shared, self._wake)
         self.changed = self._owned.changed
         self.receive = self._owned.receive
-        self._timer = self._timers.add(self._review)
+        self._timer = shared.timers.add(self._review)
         self._turn.on(turn_end.WAITERS, self.seal)
 
     def add(self, waiter: Waiter, ticket: int = 0) -> None:
@@ -158,8 +163,8 @@ class Waiters(NodeProtocol):
         self._enter(waiter, lines, 0)
         number = self._clock.issue()
         owners = {tuple(line.owners) for line in lines}
-        self._questions[number] = _Question(lines, answered, self._now.now_ms + self._hedge_ms(()), owners)
-        self._timer.after(self._hedge_ms(()))
+        self._questions[number] = _Question(lines, answered, self._now.now_ms + self._peers.hedge_ms(()), owners)
+        self._timer.after(self._peers.hedge_ms(()))
         for owner in sorted({each for some in owners for each in some} - {self._peers.me}):
             self._peers.post_over_any_link(owner, Awaiting([], self._digests.get(owner, 0), number))
         return True

@@ -17,7 +17,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.data.keys import key_of
 from ringwise.core.errors import Failure, NotHere, ReadNotAnswered, UnknownOutcome
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.table import QUERY, Step
 from ringwise.core.peers.messages import ForwardedUpdate
 from ringwise.core.replication.forwarding import OWNER_TROUBLE, Forwarding, Tried
@@ -92,7 +92,7 @@ class _Asked(Sink):
             self.reads.ask_or_fail(self, error)
 
 
-class ReadsAtOwner(NodeProtocol):
+class ReadsAtOwner:
     """Sends reads of large collections that this node lacks to an owner, as *queries*, so that no collection has to be
     fetched.
 
@@ -102,11 +102,14 @@ class ReadsAtOwner(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, forwarding: Forwarding) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._now = shared.now
+        self._timers = shared.timers
+        self._long_steps = shared.long_steps
         self._forwarding = forwarding
         self.open: dict[_Asked, _Asked] = {}
         self.known: set[bytes] = set()  # row keys of large collections that this node lacks
-        self._deadlines = self._timers.watch(self.open, HEDGES * self._config.hedge_ms, self._check)
+        self._deadlines = self._timers.watch(self.open, HEDGES * shared.config.hedge_ms, self._check)
 
     def take_over(self, batch: ReadBatch, position: int) -> bool:
         """Takes over those readers of the read at index `position` in `batch` that can do without a local copy of the large
@@ -164,7 +167,7 @@ class ReadsAtOwner(NodeProtocol):
             error = None
             has_time = True
         else:
-            has_time = self._now.now_ms < asked.began_ms + self._timeout_ms
+            has_time = self._now.now_ms < asked.began_ms + self._peers.timeout_ms
         if not (has_time and self._ask_next(asked)):
             del self.open[asked]
             asked.sink.failed(asked.index, error or ReadNotAnswered(needed=1, acknowledged=0))
@@ -187,7 +190,7 @@ class ReadsAtOwner(NodeProtocol):
         a long-running command in the key's slot (B6).
         """
         now_ms = self._now.now_ms
-        patience_ms = HEDGES * self._hedge_ms(asked.tried)
+        patience_ms = HEDGES * self._peers.hedge_ms(asked.tried)
         heard_ms = max(asked.asked_ms, self._peers.heard_ms.get(asked.tried[-1], 0.0))
         if now_ms < heard_ms + patience_ms:
             return heard_ms + patience_ms

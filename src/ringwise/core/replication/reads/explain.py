@@ -17,7 +17,7 @@ from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.jobs.job import Job, never
 from ringwise.core.jobs.question import Question
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import DAMAGED, NodeId, Read, ReadReply
 
 ANSWERED = "answered"
@@ -56,14 +56,20 @@ class Explanation:
 Done = Callable[[Explanation | Failure], None]
 
 
-class Explanations(NodeProtocol):
+class Explanations:
     """Collects each node's copy of a key, for RW.EXPLAIN. It works on any node.
 
     Its jobs write nothing back, so tombstone collection need not wait for them (V8).
     """
 
     def __init__(self, shared: SharedState, hints: HintedHandoff, fallbacks: Fallbacks) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._store = shared.store
+        self._now = shared.now
+        self._loader = shared.loader
         self._hints = hints
         self._fallbacks = fallbacks
 
@@ -117,9 +123,9 @@ class Explanations(NodeProtocol):
         copies = {node: Copy(node, SILENT, b"") for node in questions}
         began_ms = self._now.now_ms
         while questions:
-            if (question := job.next_ended(questions, began_ms + self._timeout_ms)) is not None:
+            if (question := job.next_ended(questions, began_ms + self._peers.timeout_ms)) is not None:
                 copies[question.peer] = _copy_in(question)
-            elif self._now.now_ms >= began_ms + self._timeout_ms:
+            elif self._now.now_ms >= began_ms + self._peers.timeout_ms:
                 break
         return copies
 

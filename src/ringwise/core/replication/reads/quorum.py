@@ -30,7 +30,7 @@ from ringwise.core.data.strings import patches
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.batch import AWAITS_LOG, picker
 from ringwise.core.peers.link import Link
@@ -50,7 +50,7 @@ _ONLY_BYTES = frozenset([bytes])
 _checksum_of = itemgetter(slice(8))
 
 
-class ReadQuorum(NodeProtocol):
+class ReadQuorum:
     """Sends batches of reads to the owners, counts their answers, and answers each read when R copies are known.
 
     A read is identified by its *position*, its index in its batch. Several *readers*, such as clients' commands, may share
@@ -71,7 +71,13 @@ class ReadQuorum(NodeProtocol):
         read_again: ReadAgain,
         pending: PendingReads,
     ) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
+        self._now = shared.now
+        self._turn = shared.turn
+        self._config = shared.config
+        self._loader = shared.loader
         self._at_owner = at_owner
         self._pending = pending
         self._fallbacks = fallbacks
@@ -81,7 +87,7 @@ class ReadQuorum(NodeProtocol):
         # This node's own records count for these when the log is synced (R3). The end of the turn takes them.
         self.unsynced: list[ReadBatch] = []
         self._rotation = 0  # spreads the requests over the owners
-        self._deadlines = self._timers.watch(self.sent, self._config.hedge_ms, self._check)
+        self._deadlines = shared.timers.watch(self.sent, self._config.hedge_ms, self._check)
 
     # -- asking
 
@@ -265,7 +271,7 @@ class ReadQuorum(NodeProtocol):
         if distances := self._topology.distances:  # An owner may have left since the batch was opened.
             candidates.sort(key=lambda owner: distances.get(owner, FAR))
         if self._topology.spans_datacenters and replicas.datacenter is None:
-            candidates = self._nearest(candidates)
+            candidates = self._peers.nearest(candidates)
         too_few = len(up) + batch.owned < batch.need  # R2: a slow owner is no reason to ask a fallback node
         if too_few and batch.level is not None and batch.level.sloppy:
             available = self._fallbacks.available(replicas, reading=True)
@@ -576,12 +582,12 @@ class ReadQuorum(NodeProtocol):
         if age_ms < hedge_ms:
             return batch.started_ms + hedge_ms
         long = self._long_fetches(batch)
-        if age_ms < self._timeout_ms:
-            slow_ms = self._hedge_ms(dict(batch.asked)) + self._least_delay_ms(batch)
+        if age_ms < self._peers.timeout_ms:
+            slow_ms = self._peers.hedge_ms(dict(batch.asked)) + self._least_delay_ms(batch)
             if age_ms >= slow_ms + hedge_ms * batch.hedges:
                 batch.hedges += 1
                 self.ask_more(batch, extra=1)
-            return batch.started_ms + min(self._timeout_ms, slow_ms + hedge_ms * batch.hedges)
+            return batch.started_ms + min(self._peers.timeout_ms, slow_ms + hedge_ms * batch.hedges)
         if batch.level is None and self._catch_up.is_copying(batch.row_keys[0]):
             self._loader.refuse_waiting(batch.row_keys[0])  # S4: a lost collection takes as long as it is large
         else:
@@ -604,7 +610,7 @@ class ReadQuorum(NodeProtocol):
         for owner in self._peers.up({owner for replicas in batch.sets for owner in replicas.serving}):
             reads = (each for each in self._peers.unanswered(owner) if type(each) is ReadRequest)
             delays_ms.append(now_ms - next((each.started_ms for each in reads), now_ms))
-        return min(self._timeout_ms / 2, min(delays_ms, default=0.0))
+        return min(self._peers.timeout_ms / 2, min(delays_ms, default=0.0))
 
 
 def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, Sequence[int]]]:

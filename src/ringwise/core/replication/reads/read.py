@@ -24,7 +24,7 @@ from ringwise.core.data.merging.versions import is_partial
 from ringwise.core.data.record import COUNT_AT, FORM_AT, PLAIN
 from ringwise.core.errors import Failure, NotHere, ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
-from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.local.shared_state import SharedState, TopologyChange
 from ringwise.core.peers.batch import OPEN
 from ringwise.core.replication.batch_groups import HEALTHY, BatchGroups
 from ringwise.core.replication.forwarding import Forwarding
@@ -43,7 +43,7 @@ class Get(Protocol):
     def __call__(self, key: bytes, level: Level, sink: Sink, index: int, *, about: About | None = None) -> None: ...
 
 
-class ReadCoordinator(NodeProtocol):
+class ReadCoordinator:
     """Coordinates reads: it asks R owners of a key, and merges their records. If this node is an owner, its own record counts
     as one answer.
 
@@ -60,7 +60,14 @@ class ReadCoordinator(NodeProtocol):
         fallbacks: Fallbacks,
         catch_up: CatchUp,
     ) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._store = shared.store
+        self._turn = shared.turn
+        self._loader = shared.loader
+        self._locked = shared.locked
+        self._pending_groups = shared.pending_rows.groups
         self._forming = forming
         self._forwarding = forwarding
         self._linearizable = linearizable
@@ -72,7 +79,7 @@ class ReadCoordinator(NodeProtocol):
             shared, linearizable, fallbacks, catch_up, self.at_owner, self._read_again, self.pending
         )
         self._remote_collections = self.quorum.repair.remote_collections
-        self._home = self._buckets.home
+        self._home = shared.buckets.home
         self._owner_set = self._topology.owner_set
         self.groups = BatchGroups(self._topology, self._peers)
         self.open: dict[Hashable, ReadBatch] = {}  # by bucket, group of owners and level

@@ -31,7 +31,7 @@ from ringwise.core.data.record import FORM_AT, ROWS, Indexed, head_of
 from ringwise.core.data.strings.large_string import as_large
 from ringwise.core.errors import Failure, ReadNotAnswered, UnknownOutcome
 from ringwise.core.hybrid_clock import wall_of
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.linearizable_flag import merge_unconverted
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.reads.batch import Names, ReadBatch
@@ -63,7 +63,7 @@ class MergedRecord(NamedTuple):
     synced: bool = False
 
 
-class ReadRepair(NodeProtocol):
+class ReadRepair:
     """Merges the records of a read whose owners differ, answers the reader, and has the merged record sent to the owners (the
     *repair*).
 
@@ -75,7 +75,14 @@ class ReadRepair(NodeProtocol):
     def __init__(
         self, shared: SharedState, linearizable: ByConsensus, catch_up: CatchUp, read_again: ReadAgain
     ) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._topology = shared.topology
+        self._store = shared.store
+        self._clock = shared.clock
+        self._now = shared.now
+        self._turn = shared.turn
+        self._config = shared.config
+        self._loader = shared.loader
         self._linearizable = linearizable
         self._catch_up = catch_up
         self._read_again = read_again

@@ -26,7 +26,7 @@ from ringwise.core.data.merging.linearizable import needs_conversion
 from ringwise.core.data.record import CHECKSUM, FORM_AT, ROWS, UNKNOWN, Dot, head_of
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.data.types.counter import is_value
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.batch import AWAITS_LOG, LATER, OPEN, BatchRequest, QuorumBatch
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import FEW_OWNERS, ONE_DATACENTER, WIDE, Answer, NodeId, WriteReply
@@ -227,7 +227,7 @@ def dot_of(record: bytes, actor_prefix: bytes) -> Dot | None:
     return (last.actor, last.counter) if last is not None and is_value(last) else None
 
 
-class WriteBatches(NodeProtocol):
+class WriteBatches:
     """Collects writes into batches, and keeps each batch from its first write to its last answer.
 
     A batch is *open*, and takes writes, until the present iteration of the event loop ends. A write's *position* is its index
@@ -236,7 +236,12 @@ class WriteBatches(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._dots = shared.dots
+        self._turn = shared.turn
+        self._config = shared.config
+        self._journal = shared.journal
         self.open: dict[int, WriteBatch] = {}  # by bucket, group of owners and level
         self.sent: dict[int, WriteBatch] = {}  # the batches that wait for answers, by id, the oldest first
         self.proposed = shared.proposals  # V2: records that were proposed by Paxos, and whose dots are used up

@@ -27,7 +27,7 @@ from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.leases.granter import Granter
 from ringwise.core.local.proposals import has_found
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.peers import messages
 from ringwise.core.peers.batch import AWAITS_LOG, picker
@@ -44,7 +44,7 @@ from ringwise.core.sink import Then
 from ringwise.wire.frame import Frame
 
 
-class WriteQuorum(NodeProtocol):
+class WriteQuorum:
     """Sends write batches to the owners, counts their acknowledgements, and answers each write when W owners have it.
 
     A write's *position* is its index in its batch. A *request* is the part of a batch that goes to one peer. A *stamp* is a
@@ -65,7 +65,18 @@ class WriteQuorum(NodeProtocol):
         hints: HintedHandoff,
         fallbacks: Fallbacks,
     ) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._clock = shared.clock
+        self._now = shared.now
+        self._turn = shared.turn
+        self._journal = shared.journal
+        self._pending_groups = shared.pending_rows.groups
+        self._long_steps = shared.long_steps
         self._me = self._peers.me
         self._batches = batches
         self._sent = batches.sent
@@ -81,8 +92,8 @@ class WriteQuorum(NodeProtocol):
         # Requests that an owner has refused because it has a newer topology. It gets the writes again under that topology.
         self._stale: dict[WriteRequest, WriteRequest] = {}
         self._objected: dict[int, WriteBatch] = {}  # by id: batches whose objections wait for a slow owner
-        watch = self._timers.watch
-        timeout_ms = self._config.request_timeout_ms
+        watch = shared.timers.watch
+        timeout_ms = shared.config.request_timeout_ms
         self._objection_deadlines = watch(self._objected, 0, self._check_objections)
         self._deadlines = watch(self._sent, timeout_ms, self._check, self._long_steps.announced)
         self._stale_deadlines = watch(self._stale, 0, self._check_stale)
@@ -305,7 +316,7 @@ class WriteQuorum(NodeProtocol):
         """
         if not (batch.sloppy and replicas.has_vote(owner)):
             return False
-        if batch.started_ms + self._timeout_ms < self._now.now_ms:
+        if batch.started_ms + self._peers.timeout_ms < self._now.now_ms:
             return False  # the client has its answer, and a fallback node would be late at once
         if batch.has_collections and any(is_stub(batch.sent[1][i]) for i in positions):
             return False  # it would have to fetch a whole large collection
@@ -653,7 +664,7 @@ class WriteQuorum(NodeProtocol):
         is_large = batch.has_collections and len(batch.chunk) >= LARGE_BYTES
         if is_large and self._long_steps.since_ms(batch.slots[0], 0) > batch.started_ms:
             self._renew(batch)
-        if (due_ms := batch.started_ms + self._timeout_ms) <= self._now.now_ms:
+        if (due_ms := batch.started_ms + self._peers.timeout_ms) <= self._now.now_ms:
             del self._sent[batch.id]
             for position in batch.tally.unreached():
                 self._fail(batch, position)
@@ -664,7 +675,7 @@ class WriteQuorum(NodeProtocol):
 
         Objections to contested SETs go on waiting.
         """
-        slow_ms = batch.started_ms + self._hedge_ms(())
+        slow_ms = batch.started_ms + self._peers.hedge_ms(())
         if not (batch.objections and batch.id in self._sent):
             del self._objected[batch.id]
         elif slow_ms <= self._now.now_ms:
@@ -673,7 +684,7 @@ class WriteQuorum(NodeProtocol):
 
     def _check_stale(self, request: WriteRequest) -> float:
         """Gives up a request that has waited a whole timeout for a newer topology. Returns the request's deadline."""
-        if (due_ms := request.started_ms + self._timeout_ms) <= self._now.now_ms:
+        if (due_ms := request.started_ms + self._peers.timeout_ms) <= self._now.now_ms:
             del self._stale[request]
             self.lost(request)
         return due_ms

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import WIDE, Answer, NodeId, RelayReply, RelayWrite, Sets, Write, WriteReply, encode
 from ringwise.core.peers.requests import Peers
@@ -56,7 +56,7 @@ class _Crossing(Request):
     forgotten = lost
 
 
-class RelaySender(NodeProtocol):
+class RelaySender:
     """Sends the coordinator's writes to relays in other data centres, and sends them directly if a relay fails.
 
     A *relay* is an owner that passes writes on to the other owners in its data centre. A *crossing* is one message to a
@@ -64,12 +64,15 @@ class RelaySender(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, coordinator: Coordinator) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._clock = shared.clock
+        self._now = shared.now
         self._coordinator = coordinator
         self._crossings: dict[int, _Crossing] = {}  # unanswered, by id: the oldest first
         self.relayed = 0  # writes that went to a relay
         self.repeated = 0  # writes that an owner then had to get directly
-        self._deadlines = self._timers.watch(self._crossings, PATIENCE * self._config.request_timeout_ms, self._check)
+        self._deadlines = shared.timers.watch(self._crossings, PATIENCE * shared.config.request_timeout_ms, self._check)
 
     def send(self, requests: list[WriteRequest], chunk: bytes) -> bool:
         """Sends the encoded writes in `chunk` to one relay, and returns False if that is not possible.
@@ -127,7 +130,7 @@ class RelaySender(NodeProtocol):
 
     def _check(self, crossing: _Crossing) -> float:
         """Gives up a relay that has not answered in time. Returns the deadline of its request."""
-        if (due_ms := crossing.started_ms + PATIENCE * self._timeout_ms) <= self._now.now_ms:
+        if (due_ms := crossing.started_ms + PATIENCE * self._peers.timeout_ms) <= self._now.now_ms:
             self.end(crossing)
         return due_ms
 
@@ -158,11 +161,14 @@ class _PassedOn(Request):
         self.peers.post(self.coordinator, encode(RelayReply(self.message.id, peer, None)))
 
 
-class Relay(NodeProtocol):
+class Relay:
     """Stores the writes that come from another data centre, and passes them on to the other owners in this one."""
 
     def __init__(self, shared: SharedState, replica: Replica) -> None:
-        super().__init__(shared)
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._clock = shared.clock
+        self._now = shared.now
         self._replica = replica
         self._linked: dict[NodeId, int] = {}  # by peer: this node's greatest stamp when their link came up
 

@@ -34,7 +34,7 @@ from ringwise.core.data.merging.validation import is_state_or_delta
 from ringwise.core.data.record import Dot, Sibling, head_of
 from ringwise.core.errors import Failure, Flushed, UnknownOutcome
 from ringwise.core.hybrid_clock import stamp_above
-from ringwise.core.local.shared_state import NodeProtocol, SharedState
+from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.peers.messages import SPANS
 from ringwise.core.replication.routes import ByConsensus
@@ -42,7 +42,7 @@ from ringwise.core.replication.writes.batch import IssuedWrite, WriteBatch, Writ
 from ringwise.core.sink import Then
 
 
-class ShadowedWrites(NodeProtocol):
+class ShadowedWrites:
     """Writes a SET again, with a new stamp, if an owner has an earlier write whose greater stamp would hide the SET.
 
     A *stamp* is a timestamp of the hybrid clock, and the version with the greatest stamp wins. "The greater stamp" is the one
@@ -51,7 +51,15 @@ class ShadowedWrites(NodeProtocol):
     """
 
     def __init__(self, shared: SharedState, batches: WriteBatches, linearizable: ByConsensus) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._buckets = shared.buckets
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._dots = shared.dots
+        self._clock = shared.clock
+        self._now = shared.now
+        self._loader = shared.loader
         self._batches = batches
         self._linearizable = linearizable
         self._loading = 0  # SETs that wait for their record, for updates, or for the close of their client
@@ -62,7 +70,7 @@ class ShadowedWrites(NodeProtocol):
         self._seen: dict[tuple[bytes, int], DotSet] = {}
         self._seen_before: dict[tuple[bytes, int], DotSet] = {}
         self._next_generation_ms = 0.0
-        self._timer = self._timers.add(self._forget_old)
+        self._timer = shared.timers.add(self._forget_old)
 
     def complete(self, batch: WriteBatch, reached: Sequence[int]) -> Sequence[int]:
         """Returns the positions in `reached` whose clients can be answered now.
@@ -122,7 +130,7 @@ class ShadowedWrites(NodeProtocol):
             is_alive = any(each.stamp == greater_stamp for each in versions.values(head_of(latest)))
             if may_be_earlier and not is_alive and self._is_replaced(batch, position):
                 self._lost(batch, position, Failure("an update has replaced it, together with a write that hid it"))
-            elif self._now.now_ms > batch.started_ms + self._timeout_ms:
+            elif self._now.now_ms > batch.started_ms + self._peers.timeout_ms:
                 self._lost(batch, position, Failure("another write hides it, and updates have held the key too long"))
             else:
                 self._loaded(batch, position)
@@ -274,7 +282,7 @@ class ShadowedWrites(NodeProtocol):
             self._ended = {}
             self._seen_before = self._seen
             self._seen = {}
-            self._next_generation_ms = self._now.now_ms + 2 * self._timeout_ms
+            self._next_generation_ms = self._now.now_ms + 2 * self._peers.timeout_ms
         has_any = self._ended or self._ended_before or self._seen or self._seen_before
         return self._next_generation_ms if has_any else inf
 

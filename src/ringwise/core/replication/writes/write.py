@@ -46,7 +46,7 @@ from ringwise.core.errors import (
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.leases.granter import Granter
-from ringwise.core.local.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.local.shared_state import SharedState, TopologyChange
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import OFFERED
 from ringwise.core.replication.batch_groups import HEALTHY, NOT_BLIND
@@ -67,7 +67,7 @@ class Put(Protocol):
     ) -> None: ...
 
 
-class WriteCoordinator(NodeProtocol):
+class WriteCoordinator:
     """Turns the writes of clients into new versions, and adds them to batches for the owners. It also sends repairs in
     batches.
 
@@ -86,7 +86,19 @@ class WriteCoordinator(NodeProtocol):
         hints: HintedHandoff,
         fallbacks: Fallbacks,
     ) -> None:
-        super().__init__(shared)
+        self._shared = shared
+        self._peers = shared.peers
+        self._topology = shared.topology
+        self._buckets = shared.buckets
+        self._live = shared.buckets.live
+        self._store = shared.store
+        self._dots = shared.dots
+        self._clock = shared.clock
+        self._now = shared.now
+        self._turn = shared.turn
+        self._config = shared.config
+        self._loader = shared.loader
+        self._locked = shared.locked
         self._me = self._peers.me
         self._forming = forming
         self._forwarding = forwarding
@@ -101,7 +113,7 @@ class WriteCoordinator(NodeProtocol):
         self._open_reads = reads.open_keys
         self._owner_set = self._topology.owner_set
         self._groups = reads.groups
-        self._stage = self._journal.stage_value
+        self._stage = shared.journal.stage_value
         self._leased = granter.names
         self._note_sets = granter.note_sets
         self._guarded = shared.guarded
