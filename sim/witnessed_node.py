@@ -115,9 +115,9 @@ class WitnessedStore(Store):
         return records
 
     def _report(self, row_keys: Sequence[bytes], records: Sequence[bytes], refused: list[int]) -> list[int]:
-        for position, row_key in enumerate(row_keys):
-            if position not in refused and not needs_conversion(records[position]):
-                self.witness.record_stored(self.name, row_key, records[position])
+        for ordinal, row_key in enumerate(row_keys):
+            if ordinal not in refused and not needs_conversion(records[position]):
+                self.witness.record_stored(self.name, row_key, records[ordinal])
         return refused
 
 

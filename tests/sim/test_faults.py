@@ -167,13 +167,13 @@ def one_acknowledgement_too_few(patch: Patch) -> None:
 def repeated_answer_counted_twice(patch: Patch) -> None:
     """An owner that gets a frame twice, and has to load the key, names its position twice. It still has one copy."""
 
-    new_positions = batches.new_positions
+    new_ordinals = batches.new_ordinals
 
     def with_doubles(missing: set[int], positions: Sequence[int]) -> list[int]:
-        fresh = new_positions(missing, positions)
+        fresh = new_ordinals(missing, positions)
         return [position for position in positions if position in fresh] if positions else fresh
 
-    patch.setattr(batches, "new_positions", with_doubles)
+    patch.setattr(batches, "new_ordinals", with_doubles)
 
 
 def newer_answer_ignored(patch: Patch) -> None:

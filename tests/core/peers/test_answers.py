@@ -1,5 +1,5 @@
-"""An owner's answer counts once for each position, by that owner, whatever a network makes of it: answers come twice, late, over
-another peer's link, and for positions that nobody asked about."""
+"""An owner's answer counts once for each ordinal, by that owner, whatever a network makes of it: answers come twice, late, over
+another peer's link, and for ordinals that nobody asked about."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ def twice(cluster: Cluster, answer: WriteReply | ReadReply) -> None:
 
 def twice_in_one(cluster: Cluster, answer: WriteReply | ReadReply) -> None:
     """As an owner answers a frame that came twice, once its cold keys are loaded."""
-    _answer(cluster, cluster.nodes[1], msgspec.structs.replace(answer, positions=answer.positions * 2))
+    _answer(cluster, cluster.nodes[1], msgspec.structs.replace(answer, ordinals=answer.ordinals * 2))
 
 
-def of_other_positions(cluster: Cluster, answer: WriteReply | ReadReply) -> None:
-    _answer(cluster, cluster.nodes[1], msgspec.structs.replace(answer, positions=[*answer.positions, 2, 99]))
+def of_other_ordinals(cluster: Cluster, answer: WriteReply | ReadReply) -> None:
+    _answer(cluster, cluster.nodes[1], msgspec.structs.replace(answer, ordinals=[*answer.ordinals, 2, 99]))
 
 
 def of_another_request(cluster: Cluster, answer: WriteReply | ReadReply) -> None:
@@ -49,11 +49,11 @@ def of_another_request(cluster: Cluster, answer: WriteReply | ReadReply) -> None
 def in_parts_and_whole(cluster: Cluster, answer: WriteReply | ReadReply) -> None:
     """A frame that came twice: the second time the owner had all keys in memory."""
     _answer(cluster, cluster.nodes[1], answer)
-    _answer(cluster, cluster.nodes[1], msgspec.structs.replace(answer, positions=[]))
-    _answer(cluster, cluster.nodes[1], msgspec.structs.replace(answer, positions=[]))
+    _answer(cluster, cluster.nodes[1], msgspec.structs.replace(answer, ordinals=[]))
+    _answer(cluster, cluster.nodes[1], msgspec.structs.replace(answer, ordinals=[]))
 
 
-DAMAGES: Sequence[Damage] = (twice, twice_in_one, of_other_positions, of_another_request, in_parts_and_whole)
+DAMAGES: Sequence[Damage] = (twice, twice_in_one, of_other_ordinals, of_another_request, in_parts_and_whole)
 
 
 def _hold_back(cluster: Cluster, number: int) -> list[bytes]:
@@ -111,7 +111,7 @@ def test_a_read_waits_for_every_owner_that_its_level_asks_for(damage: Damage) ->
 
 
 def test_an_owner_that_got_a_frame_twice_while_its_key_was_cold_counts_once() -> None:
-    """The whole way: two frames, one key to load, one answer that names the position twice."""
+    """The whole way: two frames, one key to load, one answer that names the ordinal twice."""
     cluster, heard = Cluster(), Heard()
     first, second, third = cluster.nodes
     first.put(b"k", b"old", W3, heard, 0)
@@ -150,8 +150,8 @@ def test_an_answer_after_the_deadline_changes_nothing() -> None:
     assert third.hints.waiting == 0
 
 
-@pytest.mark.parametrize("positions", [[0, 0], [0, 99]])
-def test_a_hint_is_kept_until_its_owner_has_acknowledged_that_very_key(positions: list[int]) -> None:
+@pytest.mark.parametrize("ordinals", [[0, 0], [0, 99]])
+def test_a_hint_is_kept_until_its_owner_has_acknowledged_that_very_key(ordinals: list[int]) -> None:
     cluster, heard = Cluster(), Heard()
     first, _, third = cluster.nodes
     isolate(cluster, third)
@@ -165,7 +165,7 @@ def test_a_hint_is_kept_until_its_owner_has_acknowledged_that_very_key(positions
     first.run_timers()
     cluster.step(first)
     frame = _hold_back(cluster, 2)[-1]
-    answer = WriteReply(_request_id(frame), positions, [], [])
+    answer = WriteReply(_request_id(frame), ordinals, [], [])
     first.receive(cluster.links[first.id, third.id], answer)
     first.receive(cluster.links[first.id, third.id], answer)
     assert first.hints.waiting == 2, "one of three was acknowledged"

@@ -1,4 +1,4 @@
-"""The tally, and the answers that it is given, against slow, obvious models: sets of owners and of positions."""
+"""The tally, and the answers that it is given, against slow, obvious models: sets of owners and of ordinals."""
 
 import random
 from itertools import combinations
@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from ringwise.core.cluster.quorum import LOST, PENDING, WON, Replicas
 from ringwise.core.consistency import MAJORITY
-from ringwise.core.peers.tally import Tally, new_positions
+from ringwise.core.peers.tally import Tally, new_ordinals
 
 
 @given(
@@ -18,7 +18,7 @@ from ringwise.core.peers.tally import Tally, new_positions
     answers=st.lists(st.tuples(st.booleans(), st.sets(st.integers(0, 5))), max_size=5),
     closed=st.sets(st.integers(0, 5), max_size=2),
 )
-def test_a_position_is_reached_once_when_enough_owners_answered(
+def test_a_ordinal_is_reached_once_when_enough_owners_answered(
     count: int, need: int, answers: list[tuple[bool, set[int]]], closed: set[int]
 ) -> None:
     tally = Tally([Replicas(tuple(range(5)), tuple(range(5)))] * count, need)
@@ -26,9 +26,9 @@ def test_a_position_is_reached_once_when_enough_owners_answered(
     reported: set[int] = set()
     shut: set[int] = set()
     for owner, (whole, some) in enumerate(answers):
-        positions = list(range(count)) if whole else sorted(i for i in some if i < count)
-        reached = tally.add(owner, positions)
-        for i in positions:
+        ordinals = list(range(count)) if whole else sorted(i for i in some if i < count)
+        reached = tally.add(owner, ordinals)
+        for i in ordinals:
             owners[i].add(owner)
         expected = {i for i in range(count) if len(owners[i]) >= need} - reported - shut
         assert set(reached) == expected
@@ -48,28 +48,28 @@ def test_a_position_is_reached_once_when_enough_owners_answered(
     count=st.integers(1, 4),
     answers=st.lists(st.tuples(st.sampled_from([b"a", b"b"]), st.lists(st.integers(0, 5), max_size=6)), max_size=6),
 )
-def test_one_owner_counts_once_for_each_position(count: int, answers: list[tuple[bytes, list[int]]]) -> None:
-    """Its answers may come twice, in parts, in one message or in several, and name positions that nobody asked for."""
+def test_one_owner_counts_once_for_each_ordinal(count: int, answers: list[tuple[bytes, list[int]]]) -> None:
+    """Its answers may come twice, in parts, in one message or in several, and name ordinals that nobody asked for."""
     missing = {b"a": set(range(count)), b"b": set(range(count))}
     left = {owner: set(range(count)) for owner in missing}
-    for owner, positions in answers:
-        fresh = new_positions(missing[owner], positions)
-        expected = left[owner] if not positions else left[owner].intersection(positions)
+    for owner, ordinals in answers:
+        fresh = new_ordinals(missing[owner], ordinals)
+        expected = left[owner] if not ordinals else left[owner].intersection(ordinals)
         assert sorted(fresh) == sorted(expected)
         left[owner] = left[owner] - expected
         assert missing == left
 
 
 @pytest.mark.parametrize("seed", range(50))
-def test_positions_with_different_owners_are_each_counted_by_their_own(seed):
+def test_ordinals_with_different_owners_are_each_counted_by_their_own(seed):
     rng = random.Random(seed)
     sets = [Replicas(owners := tuple(sorted(rng.sample(range(6), 3))), owners) for _ in range(rng.randint(1, 8))]
     need = rng.randint(1, 3)
     tally, answered, reported = Tally(sets, need), [set() for _ in sets], []
     for node in rng.choices(range(6), k=20):  # some answer twice, or in parts
-        positions = [i for i, each in enumerate(sets) if node in each.owners and rng.random() < 0.8]
-        reported += tally.add(node, positions)
-        for i in positions:
+        ordinals = [i for i, each in enumerate(sets) if node in each.owners and rng.random() < 0.8]
+        reported += tally.add(node, ordinals)
+        for i in ordinals:
             answered[i].add(node)
         assert sorted(reported) == [i for i, nodes in enumerate(answered) if len(nodes) >= need]
 
@@ -106,5 +106,5 @@ def test_a_quorum_is_one_of_the_earlier_and_of_the_next_owners_in_each_data_cent
         for need in (count, replicas.needed(count)):
             assert replicas.outcome(agreed, waiting, need) is expected
         tally = Tally([replicas] * 2, replicas.needed(count))
-        reported = [position for node in answers for position in tally.add(node, rng.choice(([0], [0, 1])))]
+        reported = [ordinal for node in answers for ordinal in tally.add(node, rng.choice(([0], [0, 1])))]
         assert reported.count(0) == (expected is WON)

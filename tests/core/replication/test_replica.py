@@ -89,7 +89,7 @@ def test_acknowledged_writes_are_stored_and_logged(steps: list[Step]) -> None:
     keys = [b"%d" % next(NAMES) for _ in range(3)]
     rows = [BucketIncarnation(0, 1).row_key(key) for key in keys]
     states = [[b""] * len(keys) for _ in WRITERS]  # of each writer
-    pending: dict[int, set[int]] = {}  # positions that are not answered, by request
+    pending: dict[int, set[int]] = {}  # ordinals that are not answered, by request
     asking: dict[int, list[tuple[bytes, bytes]]] = {}  # by read: what its asker held, and the owner at that time
     for what, who, number in [*steps, ("load", 0, 0), ("end", 0, 0)]:
         stamp = owner.node.clock.last + 2
@@ -124,11 +124,11 @@ def test_acknowledged_writes_are_stored_and_logged(steps: list[Step]) -> None:
         for answer in answers:
             asked = owner.sent[answer.id]
             assert not answer.refused
-            positions = answer.positions or sorted(pending[answer.id])
-            pending[answer.id] -= set(positions)
+            ordinals = answer.ordinals or sorted(pending[answer.id])
+            pending[answer.id] -= set(ordinals)
             if isinstance(answer, ReadReply):
                 told = dict(answer.differing)
-                for i in positions:
+                for i in ordinals:
                     mine, before = asking[answer.id][i]
                     shown = told.get(i, mine)  # nothing is sent where the asker holds the same
                     assert versions.covers(shown, before) and versions.covers(
@@ -137,7 +137,7 @@ def test_acknowledged_writes_are_stored_and_logged(steps: list[Step]) -> None:
                 continue
             assert isinstance(asked, messages.Write)
             columns = decode_chunk(asked.chunk)
-            for i in positions:
+            for i in ordinals:
                 row_key, record = columns.row_keys[i], columns.records[i]
                 assert versions.covers(owner.store.records[row_key], record)
                 assert versions.covers(logged[row_key], record)

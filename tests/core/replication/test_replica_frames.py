@@ -60,9 +60,9 @@ class Owner:
         decoded = [messages.decode(memoryview(frame)[8:]) for frame in sent]
         return [answer for answer in decoded if isinstance(answer, WriteReply | ReadReply)]
 
-    def fence(self, *positions: int) -> None:
+    def fence(self, *ordinals: int) -> None:
         """Marks slots as changed by the newest document: for them, frames of the epoch before are stale."""
-        change_slots(self.topology, *[SLOTS[position] for position in positions])
+        change_slots(self.topology, *[SLOTS[ordinal] for ordinal in ordinals])
 
 
 class NotedHints:
@@ -146,7 +146,7 @@ def hints_full(owner: Owner, frame: Write) -> Write:
 def test_a_refused_write_leaves_no_trace(cause: Callable[[Owner, Write], Write], reason: int) -> None:
     owner = Owner()
     (answer,) = owner.answers(cause(owner, owner.write()))
-    assert answer == WriteReply(7, [], [], [(position, reason) for position in range(len(KEYS))])
+    assert answer == WriteReply(7, [], [], [(ordinal, reason) for ordinal in range(len(KEYS))])
     assert not owner.store.records and not owner.store.log
 
 
@@ -183,7 +183,7 @@ def test_r2_a_refused_write_leaves_no_hint_either() -> None:
     owner = Owner()
     frame = structs.replace(far_stamp(owner, owner.write()), owner=owner.third.id)
     (answer,) = owner.answers(frame)
-    assert answer.refused == [(position, messages.FAR_STAMP) for position in range(len(KEYS))]
+    assert answer.refused == [(ordinal, messages.FAR_STAMP) for ordinal in range(len(KEYS))]
     assert not owner.store.records and not owner.store.log
     assert [owner.node.hints.hints_of(row_key) for row_key in RKEYS] == [[]] * len(KEYS)
 
@@ -249,7 +249,7 @@ def test_reads_of_a_newer_epoch_or_a_flushed_bucket_are_refused() -> None:
     newer = structs.replace(owner.read(), epoch=owner.topology.epoch + 1)
     void = structs.replace(owner.read(), row_keys=[BucketIncarnation(0, 2).row_key(key) for key in KEYS])
     for frame, reason in ((newer, messages.BEHIND), (void, messages.STALE)):
-        assert owner.answers(frame) == [ReadReply(8, [], [], [(position, reason) for position in range(len(KEYS))])]
+        assert owner.answers(frame) == [ReadReply(8, [], [], [(ordinal, reason) for ordinal in range(len(KEYS))])]
 
 
 def test_a_read_is_answered_with_the_records_that_differ() -> None:
@@ -270,13 +270,13 @@ def test_b3_large_records_are_answered_in_several_frames() -> None:
     for cold in ([], [0], [0, 1, 2]):
         owner = Owner()
         owner.answers(owner.write(large))
-        owner.store.cold.update(RKEYS[position] for position in cold)
+        owner.store.cold.update(RKEYS[ordinal] for ordinal in cold)
         answers = owner.answers(owner.read())
         owner.store.loaded()
         answers += owner.answers()
         assert all(isinstance(answer, ReadReply) and len(answer.differing) <= 2 for answer in answers)
-        assert sorted(position for answer in answers for position in answer.positions) == [0, 1, 2]
-        assert len(answers) == 2 and all(answer.positions for answer in answers)
+        assert sorted(ordinal for answer in answers for ordinal in answer.ordinals) == [0, 1, 2]
+        assert len(answers) == 2 and all(answer.ordinals for answer in answers)
 
 
 # --- writes whose old record has to be loaded (B4)
@@ -387,7 +387,7 @@ def test_v4_a_large_state_is_acknowledged_once_all_of_it_is_there(cold: bool, mo
             for then in catch_up.callbacks:
                 then(outcome)
             answers += owner.answers()
-            assert sorted(position for answer in answers for position in answer.positions) == [0, 1, 2][not accepted :]
+            assert sorted(ordinal for answer in answers for ordinal in answer.ordinals) == [0, 1, 2][not accepted :]
             assert [each for answer in answers for each in answer.refused] == [(0, messages.LACKING)] * (not accepted)
 
 

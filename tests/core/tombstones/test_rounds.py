@@ -141,7 +141,7 @@ def test_a_round_ends_when_an_owner_has_objected_to_all_records(check):
 
 def test_a_record_to_which_an_owner_objects_is_in_no_later_frame():
     cluster = Rounds(keys=3)
-    cluster.taps[CheckReply] = lambda _to, reply: CheckReply(reply.id, [0, 2][: len(reply.positions)], 0)
+    cluster.taps[CheckReply] = lambda _to, reply: CheckReply(reply.id, [0, 2][: len(reply.ordinals)], 0)
     first = cluster.until_sent(CheckTombstones).message.row_keys
     cluster.until_sent(Quiesce)
     cluster.taps.clear()

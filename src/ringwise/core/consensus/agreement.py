@@ -45,7 +45,7 @@ class Promise(NamedTuple):
     """What a majority of the owners has answered to a prepare."""
 
     pending: bytes  # These changes have to be finished before any other step.
-    unread: Container[int]  # The keys at these positions still have to be read.
+    unread: Container[int]  # The keys at these ordinals still have to be read.
     is_crossed: bool  # A step of this data centre is open in the other lane.
 
 

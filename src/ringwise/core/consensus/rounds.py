@@ -145,7 +145,7 @@ class Round(Poll):
 
     def answer(self, link: Link, message: Answer) -> None:
         if not isinstance(message, StepVote):
-            if isinstance(message, WriteReply) and not (message.positions or message.refused or message.hidden):
+            if isinstance(message, WriteReply) and not (message.ordinals or message.refused or message.hidden):
                 self.stored_at = link.peer
             return
         self._peers.answered(link.peer, self.id)

@@ -163,7 +163,7 @@ class Fallbacks:
         the owners that seem to be up.
         """
         if reached := self._peers.up(read.absent):
-            refused = [(position, OWNER_IS_UP) for position in range(len(read.slots))]
+            refused = [(ordinal, OWNER_IS_UP) for ordinal in range(len(read.slots))]
             self._peers.post(link, encode(ReadReply(read.id, [], [], refused)))
         for owner in reached:
             self._silent_peers.doubt(owner)

@@ -58,7 +58,7 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import Row, encode_offers
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, WriteReply, encode
-from ringwise.core.peers.tally import new_positions
+from ringwise.core.peers.tally import new_ordinals
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.timers import SOON
 
@@ -110,7 +110,7 @@ class Handover(Request):
     size: int
     id: int
     started_ms: float
-    missing: set[int]  # the positions that the owner has still to answer for
+    missing: set[int]  # the ordinals that the owner has still to answer for
 
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, WriteReply):
@@ -531,17 +531,17 @@ class HintedHandoff:
         was refused because its key has become linearizable, the record is kept as a late write instead (V10).
         """
         sync_topology(self._peers, self._topology, link, {reason for _, reason in message.refused})
-        late = [position for position, reason in message.refused if reason == messages.LINEARIZABLE]
-        if message.positions or late or not message.refused:
-            answered = [*message.positions, *late]
-            for position in new_positions(handover.missing, answered):
-                if position in late:  # V10
+        late = [ordinal for ordinal, reason in message.refused if reason == messages.LINEARIZABLE]
+        if message.ordinals or late or not message.refused:
+            answered = [*message.ordinals, *late]
+            for ordinal in new_ordinals(handover.missing, answered):
+                if ordinal in late:  # V10
                     try:
-                        self._late.keep(handover.row_keys[position], handover.states[position])
+                        self._late.keep(handover.row_keys[ordinal], handover.states[ordinal])
                     except PageUnreadable:
-                        handover.hints.queue.append(handover.row_keys[position])
+                        handover.hints.queue.append(handover.row_keys[ordinal])
                         continue
-                self._acknowledged(handover, position)
+                self._acknowledged(handover, ordinal)
         if len(message.refused) > len(late):
             self._peers.answered(link.peer, handover.id)
             self.failed(handover)
@@ -549,14 +549,14 @@ class HintedHandoff:
             self._peers.answered(link.peer, handover.id)
             handover.hints.in_flight -= handover.size
 
-    def _acknowledged(self, handover: Handover, position: int) -> None:
-        """Deletes the hint for the key at the index `position` of a handover, because the owner has acknowledged that key.
+    def _acknowledged(self, handover: Handover, ordinal: int) -> None:
+        """Deletes the hint for the key at the index `ordinal` of a handover, because the owner has acknowledged that key.
 
         If the owner has missed another write of the key meanwhile, the key is queued again instead.
         """
         hints = handover.hints
-        row_key = handover.row_keys[position]
-        if hints.sequences.get(row_key) == handover.sequences[position]:
+        row_key = handover.row_keys[ordinal]
+        if hints.sequences.get(row_key) == handover.sequences[ordinal]:
             replicas = self._topology.sets[self._topology.owner_set[slot_of_row(row_key)]]
             if handover.owner == replicas.leaving:
                 self._pass_on(replicas, row_key)
@@ -584,11 +584,9 @@ class HintedHandoff:
     def failed(self, handover: Handover) -> None:
         """Queues the unacknowledged keys of a handover again, and pauses the handovers to its owner."""
         hints = handover.hints
-        positions = sorted(handover.missing)
+        ordinals = sorted(handover.missing)
         handover.missing = set()
-        again = [
-            handover.row_keys[position] for position in positions if handover.row_keys[position] in hints.sequences
-        ]
+        again = [handover.row_keys[ordinal] for ordinal in ordinals if handover.row_keys[ordinal] in hints.sequences]
         hints.queue.extend(again)
         self.sent_again += len(again)
         hints.in_flight -= handover.size

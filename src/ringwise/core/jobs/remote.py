@@ -92,8 +92,8 @@ class Remote:
         question = self._send(messages.Read, False, slots, row_keys, digests, background=True)
         return self._records(question, range(len(row_keys)))
 
-    def _records(self, question: PeerQuestion[Answer], positions: Sequence[int]) -> Iterator[dict[int, bytes | None]]:
-        unanswered = set(positions)
+    def _records(self, question: PeerQuestion[Answer], ordinals: Sequence[int]) -> Iterator[dict[int, bytes | None]]:
+        unanswered = set(ordinals)
         while unanswered:
             reply = self._next_answer(question, ReadReply)
             for _, code in reply.refused:
@@ -101,7 +101,7 @@ class Remote:
                     raise RemoteFailed(code)
             refused = dict.fromkeys(at for at, _ in reply.refused)
             yield {at: record for at, record in (*reply.differing, *refused.items()) if at in unanswered}
-            unanswered.difference_update({*reply.positions, *refused} or positions)
+            unanswered.difference_update({*reply.ordinals, *refused} or ordinals)
 
     def close(self) -> None:
         """Ignores further answers to the last request."""

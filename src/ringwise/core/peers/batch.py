@@ -3,7 +3,7 @@
     batch       k1 (a b c)   k2 (a c d)   k3 (a b d)         a coordinates
     requests    b: k1 k3     c: k1 k2     d: k2 k3           each operation ends when enough of its own owners have answered
 
-A *position* is the place of an operation in its batch. A peer names places in its frame.
+An *ordinal* is the place of an operation in its batch. A peer names places in its frame.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.peers.link import Request
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.peers.requests import Peers
-from ringwise.core.peers.tally import Tally, new_positions
+from ringwise.core.peers.tally import Tally, new_ordinals
 from ringwise.core.sink import Sink
 
 LATER: Any = None  # a field that is set when the batch is closed or sent
@@ -54,15 +54,15 @@ class _Quorum(Struct, eq=False):
 class QuorumBatch[R](_Quorum, kw_only=True):
     """Reads or writes with the same bucket and consistency level, which are sent to the owners of their keys together.
 
-    The operations are stored in parallel lists, and an operation's *position* is its index in them. The `tally` counts the
-    owners' answers for each position. The keys may have different owners, as long as the same quorum rules apply
+    The operations are stored in parallel lists, and an operation's *ordinal* is its index in them. The `tally` counts the
+    owners' answers for each ordinal. The keys may have different owners, as long as the same quorum rules apply
     (core/replication/batch_groups.py).
     """
 
     state: BatchState = OPEN
     # Whether all owners are up and no slot moves. Only then may the operations have different owners.
     is_healthy: bool = False
-    # The positions for which a fallback node has counted.
+    # The ordinals for which a fallback node has counted.
     by_fallback: frozenset[int] = frozenset()
     pending: dict[R, None] = field(default_factory=dict)  # the requests that are not answered yet
     id: int = LATER  # this and the following are set when the batch is sent
@@ -104,27 +104,27 @@ class QuorumBatch[R](_Quorum, kw_only=True):
         assert self.state is AWAITS_LOG, "this node answers once"
         self.state = SENT
 
-    def by_set(self, positions: Sequence[int]) -> Iterable[tuple[Replicas, Sequence[int]]]:
-        """Groups these positions by the owners of their keys, and returns each set of owners with its positions."""
+    def by_set(self, ordinals: Sequence[int]) -> Iterable[tuple[Replicas, Sequence[int]]]:
+        """Groups these ordinals by the owners of their keys, and returns each set of owners with its ordinals."""
         if not self.is_mixed:
-            return [(self.replicas, positions)]
+            return [(self.replicas, ordinals)]
         groups: dict[int, tuple[Replicas, list[int]]] = {}
-        for position in positions:
-            groups.setdefault(id(self.sets[position]), (self.sets[position], []))[1].append(position)
+        for ordinal in ordinals:
+            groups.setdefault(id(self.sets[ordinal]), (self.sets[ordinal], []))[1].append(ordinal)
         return groups.values()
 
 
 class BatchRequest[B: "QuorumBatch[Any]"](Struct, Request, eq=False):
-    """A request to one peer for some operations of a batch of reads or writes. A *position* is the index of an operation in
+    """A request to one peer for some operations of a batch of reads or writes. An *ordinal* is the index of an operation in
     the whole batch.
     """
 
     batch: B
     peer: NodeId
-    positions: Sequence[int]  # ascending
+    ordinals: Sequence[int]  # ascending
     id: int  # that of the batch, unless the peer may have another request of it
     started_ms: float
-    missing: set[int] | None = None  # the positions that it still has to answer for; None: all
+    missing: set[int] | None = None  # the ordinals that it still has to answer for; None: all
 
     @property
     def origin_id(self) -> int:
@@ -132,7 +132,7 @@ class BatchRequest[B: "QuorumBatch[Any]"](Struct, Request, eq=False):
 
     @property
     def row_keys(self) -> Sequence[bytes]:
-        return [self.batch.row_keys[position] for position in self.positions]
+        return [self.batch.row_keys[ordinal] for ordinal in self.ordinals]
 
     @property
     def is_awaited(self) -> bool:
@@ -140,25 +140,25 @@ class BatchRequest[B: "QuorumBatch[Any]"](Struct, Request, eq=False):
 
     @property
     def unanswered(self) -> Sequence[int]:
-        return self.positions if self.missing is None else sorted(self.missing)
+        return self.ordinals if self.missing is None else sorted(self.missing)
 
     def in_batch(self, places: Sequence[int]) -> Sequence[int]:
-        """Translates `places`, which are indexes among the operations of this request, to positions in the batch. An index
+        """Translates `places`, which are indexes among the operations of this request, to ordinals in the batch. An index
         that is out of range becomes -1.
         """
-        return [self.positions[at] if 0 <= at < len(self.positions) else -1 for at in places]
+        return [self.ordinals[at] if 0 <= at < len(self.ordinals) else -1 for at in places]
 
-    def count_answer(self, peers: Peers, positions: Sequence[int]) -> Sequence[int]:
-        """Notes that the peer has answered for `positions`. An empty `positions` means all positions of this request. Returns
-        the positions that the peer had not answered before. Once all positions are answered, it removes the request from the
+    def count_answer(self, peers: Peers, ordinals: Sequence[int]) -> Sequence[int]:
+        """Notes that the peer has answered for `ordinals`. An empty `ordinals` means all ordinals of this request. Returns
+        the ordinals that the peer had not answered before. Once all ordinals are answered, it removes the request from the
         pending ones.
         """
         # hot path
-        if not positions and self.missing is None:
-            fresh = self.positions
+        if not ordinals and self.missing is None:
+            fresh = self.ordinals
         else:
-            self.missing = self.missing or set(self.positions)
-            fresh = new_positions(self.missing, positions)
+            self.missing = self.missing or set(self.ordinals)
+            fresh = new_ordinals(self.missing, ordinals)
             if self.missing:
                 return fresh
         del self.batch.pending[self]
@@ -166,6 +166,6 @@ class BatchRequest[B: "QuorumBatch[Any]"](Struct, Request, eq=False):
         return fresh
 
 
-def picker(positions: Sequence[int]) -> Callable[[Sequence[Any]], Sequence[Any]]:
-    """Returns a function that takes the entries at these positions from a sequence. `positions` must not be empty."""
-    return itemgetter(*positions) if len(positions) > 1 else itemgetter(slice(positions[0], positions[0] + 1))
+def picker(ordinals: Sequence[int]) -> Callable[[Sequence[Any]], Sequence[Any]]:
+    """Returns a function that takes the entries at these ordinals from a sequence. `ordinals` must not be empty."""
+    return itemgetter(*ordinals) if len(ordinals) > 1 else itemgetter(slice(ordinals[0], ordinals[0] + 1))

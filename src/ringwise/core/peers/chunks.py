@@ -58,8 +58,8 @@ def encode_rows(rows: Sequence[Row], offered: Container[int] = ()) -> bytes:
     if not offered and {bytes}.issuperset(map(type, records)):
         return encode_chunk(slots, row_keys, bases, records)
     sent = [
-        (OFFERED, stub(record)) if position in offered else as_sent(base, record)
-        for position, (base, record) in enumerate(zip(bases, records, strict=True))
+        (OFFERED, stub(record)) if ordinal in offered else as_sent(base, record)
+        for ordinal, (base, record) in enumerate(zip(bases, records, strict=True))
     ]
     return encode_chunk(slots, row_keys, [base for base, _ in sent], [record for _, record in sent])
 

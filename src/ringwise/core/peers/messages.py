@@ -1,7 +1,7 @@
 """The messages between nodes (B1). Any of them may be lost, doubled or late.
 
 A request has an `id` that is unique for its sender and run, and its answers repeat the id. An answer names results by their
-position in the request. An empty list of positions means all, so the usual answer to a frame with a thousand writes has a few
+ordinal in the request. An empty list of ordinals means all, so the usual answer to a frame with a thousand writes has a few
 bytes.
 
 Records travel in chunks (chunks.py).
@@ -32,7 +32,7 @@ NodeId: TypeAlias = bytes
 DIGEST_BYTES = 8  # the digest of a state is the checksum of its record
 PROTOCOL_VERSION = 5  # nodes with different ones do not talk to each other, so it stays as it is (T6)
 
-# Why a receiver refused a position of a request. It applied nothing there.
+# Why a receiver refused an ordinal of a request. It applied nothing there.
 BEHIND = 1  # its topology document is older than the frame's: it needs the document, then the frame again
 STALE = 2  # the owners of the slot, or the incarnation of the bucket, changed after the frame's epoch (T5)
 NOT_WRITING = 3  # its log has failed (S3)
@@ -153,18 +153,18 @@ class SpareWrite(Write, frozen=True, tag=115):
 
 
 class WriteReply(Answer, frozen=True, tag=3):
-    """The positions that the replica has merged and logged, and synced if the sync mode says so.
+    """The ordinals that the replica has merged and logged, and synced if the sync mode says so.
 
-    `higher` has (position, the greatest stamp of the key) if the newest version is another one than that of the write (V5).
+    `higher` has (ordinal, the greatest stamp of the key) if the newest version is another one than that of the write (V5).
     """
 
-    positions: list[int]
+    ordinals: list[int]
     higher: list[tuple[int, int]]
     refused: list[tuple[int, int]]
     term: int = 0  # as in Granted, when it stored them; 0 if nothing was leased there
-    contested: list[int] = []  # positions of `higher` whose key is leased there, or whose write is replaced
+    contested: list[int] = []  # ordinals of `higher` whose key is leased there, or whose write is replaced
     leaseholders: list[NodeId] = []  # of their keys; b"": the write is replaced, or a step that has read it is proposed
-    hidden: list[tuple[int, bytes]] = []  # (position, a SET that came while its key was leased, and does not show)
+    hidden: list[tuple[int, bytes]] = []  # (ordinal, a SET that came while its key was leased, and does not show)
     pending: list[int] = []  # This is as in a ReadReply, and only for plain SETs.
 
 
@@ -200,13 +200,13 @@ class FallbackRead(Read, frozen=True, tag=127):
 
 
 class ReadReply(Answer, frozen=True, tag=5):
-    """The positions that were read. Those that are not in `differing` have the state of the digest."""
+    """The ordinals that were read. Those that are not in `differing` have the state of the digest."""
 
-    positions: list[int]
+    ordinals: list[int]
     differing: list[tuple[int, bytes]]
     refused: list[tuple[int, int]]
     hinted: list[NodeId] = []  # for a single key with an empty digest: the owners for which it has a hint (R4)
-    pending: list[int] = []  # A transaction may have changed the keys at these positions (R21).
+    pending: list[int] = []  # A transaction may have changed the keys at these ordinals (R21).
 
 
 class ForwardedWrite(msgspec.Struct, array_like=True, frozen=True, tag=1):
@@ -243,7 +243,7 @@ class Forward(_Request, frozen=True, tag=6):
     round: int = 1  # rises when the receiver has refused one as LATE
     is_resent: bool = False  # it was sent in an earlier round, too
     wait_ms: int = 0  # The sender waits for at least so long after `wall_ms`.
-    abandoned: list[int] = []  # The clients of the operations at these positions may have given up (R22).
+    abandoned: list[int] = []  # The clients of the operations at these ordinals may have given up (R22).
 
 
 class StillWaiting(_Message, frozen=True, tag=210):
@@ -258,7 +258,7 @@ class StillWaiting(_Message, frozen=True, tag=210):
 class Outcome(msgspec.Struct, array_like=True, frozen=True):
     """The result of a forwarded operation: the states before and after it, or the code and the text of an error."""
 
-    position: int
+    ordinal: int
     before: bytes
     after: bytes
     code: str
@@ -552,9 +552,9 @@ class CheckTombstones(_Request, frozen=True, tag=15):
 
 
 class CheckReply(Answer, frozen=True, tag=16):
-    """The positions that this owner agrees to drop."""
+    """The ordinals that this owner agrees to drop."""
 
-    positions: list[int]
+    ordinals: list[int]
     refused: int  # 0, or why there is no answer
 
 
@@ -742,14 +742,14 @@ class AcceptSteps(_Request, frozen=True, tag=97):
     ballots: list[bytes]
     chunk: bytes
     is_synced: bool = False  # as in AcceptStep
-    with_receipts: tuple[int, ...] = ()  # The receipts of the changes at these positions follow all changes (R19).
+    with_receipts: tuple[int, ...] = ()  # The receipts of the changes at these ordinals follow all changes (R19).
 
 
 class StepVote(Answer, frozen=True, tag=95):
     refused: int = 0
     ballot: bytes = NO_BALLOT  # the last that it has accepted; with OUTBID, that it has promised
     changes: bytes = b""  # of that ballot, unless they are settled
-    differing: list[int] = []  # positions of the compared records
+    differing: list[int] = []  # ordinals of the compared records
     has_doubt: bool = False  # it has not heard how an earlier ballot has ended
     crossing: bytes = NO_BALLOT  # of an open step in the other lane, whose leaseholder is in the same data centre
     is_logged: bool = True
@@ -775,7 +775,7 @@ class BulkGroup(msgspec.Struct, array_like=True, gc=False):
 
 class LockGroups(_Request, frozen=True, tag=102):
     """The receiver checks all these groups, locks them and accepts their intents, or does nothing (R17). It never queues them.
-    In its StepVote, `differing` has the positions of those that are in use, or have other records."""
+    In its StepVote, `differing` has the ordinals of those that are in use, or have other records."""
 
     stamp: int
     ballot: bytes  # which the sender has promised for them

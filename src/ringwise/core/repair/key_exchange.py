@@ -135,8 +135,8 @@ class KeyExchange:
             self._leave_out(Reason.UNREADABLE, slots)
             return
         self._tally.sent += len(rows)
-        for position, refusal in self._remote.write(chunk):
+        for ordinal, refusal in self._remote.write(chunk):
             if refusal != messages.LACKING:
                 raise SyncFailed(reason_of(refusal))
             # A peer that lacks earlier changes of a collection gets them by itself.
-            self._leave_out(Reason.STILL_DIFFERS, slots[position : position + 1])
+            self._leave_out(Reason.STILL_DIFFERS, slots[ordinal : ordinal + 1])

@@ -81,7 +81,7 @@ class Replica:
     """The owner's side of replication: it stores the writes and answers the reads that coordinators on other nodes send.
 
     A *record* is the stored state of a key, and a *row key* is the key with its bucket's prefix. The records of a write
-    message form its *chunk*, and a record's index in the chunk is its *position*. Large collections lie on disk in *pages*. A
+    message form its *chunk*, and a record's index in the chunk is its *ordinal*. Large collections lie on disk in *pages*. A
     record that has to wait, as for the disk, is answered in a separate *late reply*. A *turn* is one iteration of the event
     loop.
     """
@@ -204,17 +204,17 @@ class Replica:
         self._hints.keep(owner, row_keys, True)
         return 0
 
-    def _write_each(self, link: Link, message: Write, chunk: Chunk, positions: list[int]) -> None:
-        """Stores the records at these positions one by one, and queues the reply to the message.
+    def _write_each(self, link: Link, message: Write, chunk: Chunk, ordinals: list[int]) -> None:
+        """Stores the records at these ordinals one by one, and queues the reply to the message.
 
         The other records of the message are in the memtable already.
         """
         reply = WriteReply(message.id, [], [], [], self._granter.term if self._leased else 0)
         if self._pending_groups and type(message) is messages.Sets:
             reply.pending.extend(self._pending_among(chunk.row_keys))
-        unanswered = {at for at in positions if not self._write_one(link, message, chunk, at, reply)}
-        reply.positions.extend(at for at in range(len(chunk.slots)) if unanswered and at not in unanswered)
-        if reply.positions or reply.refused or not unanswered:
+        unanswered = {at for at in ordinals if not self._write_one(link, message, chunk, at, reply)}
+        reply.ordinals.extend(at for at in range(len(chunk.slots)) if unanswered and at not in unanswered)
+        if reply.ordinals or reply.refused or not unanswered:
             self._replies_to(message).append((link, reply))
 
     def _replies_to(self, message: Write) -> list[tuple[Link, WriteReply | ReadReply]]:
@@ -229,36 +229,36 @@ class Replica:
         link: Link,
         message: Write,
         chunk: Chunk,
-        position: int,
+        ordinal: int,
         reply: WriteReply,
         fetches: int = PATCH_FETCHES,
     ) -> bool:
         """Stores one record of a write message. Returns False if the record is refused, or is answered later."""
-        if self._cold_writes and chunk.row_keys[position] in self._cold_writes and self._tried is None:
-            self._write_cold(link, message, chunk, position)
+        if self._cold_writes and chunk.row_keys[ordinal] in self._cold_writes and self._tried is None:
+            self._write_cold(link, message, chunk, ordinal)
             return False
         try:
-            return self._apply(link, message, chunk, position, reply, fetches)
+            return self._apply(link, message, chunk, ordinal, reply, fetches)
         except PageCold:
-            self._write_cold(link, message, chunk, position)
+            self._write_cold(link, message, chunk, ordinal)
             return False
         except PageUnreadable as fault:
-            again = partial(self._write_loaded, link, message, chunk, position)
-            self._loader.recover(fault, again, partial(self._refuse_write, link, message, position))
+            again = partial(self._write_loaded, link, message, chunk, ordinal)
+            self._loader.recover(fault, again, partial(self._refuse_write, link, message, ordinal))
             return False
 
-    def _write_cold(self, link: Link, message: Write, chunk: Chunk, position: int) -> None:
+    def _write_cold(self, link: Link, message: Write, chunk: Chunk, ordinal: int) -> None:
         """Has a worker thread read the pages that the merge of one record needs, and then stores the record (B4, B6).
 
         The record is refused if too many page reads are queued already. Nothing changes until the worker has finished, so the
         effect is the same as if the message had arrived later.
         """
         if not self._loader.has_room_for_pages:
-            self._late_write(link, message).refused.append((position, messages.OVERLOADED))
+            self._late_write(link, message).refused.append((ordinal, messages.OVERLOADED))
             return
-        slot = chunk.slots[position]
-        row_key = chunk.row_keys[position]
-        record = chunk.records[position]
+        slot = chunk.slots[ordinal]
+        row_key = chunk.row_keys[ordinal]
+        record = chunk.records[ordinal]
         local = self._store.find(slot, row_key) or b""
         is_long = _is_sifted(local, record) and not self._catch_up.is_long_join(row_key, local, record)
         tried = _Tried(local, record if is_long or deltas.is_delta(record) else b"")
@@ -271,72 +271,72 @@ class Replica:
             if end_busy is not None:
                 end_busy()
             self._tried = tried
-            self._write_loaded(link, message, chunk, position)
+            self._write_loaded(link, message, chunk, ordinal)
             self._tried = None
 
         self._cold_writes[row_key] += 1
         self._loader.read_pages(tried.merge, write, is_long=is_long)
 
-    def _apply(self, link: Link, message: Write, chunk: Chunk, position: int, reply: WriteReply, fetches: int) -> bool:
+    def _apply(self, link: Link, message: Write, chunk: Chunk, ordinal: int, reply: WriteReply, fetches: int) -> bool:
         """Stores one record of a write message, which may be a key's whole state or only a change. Returns True if the record
         can be acknowledged now.
 
         False means that `reply` has got a refusal, or that the record waits and gets a late reply. `fetches` is how many more
         times this node may fetch a large string from the sender, if a change does not fit the local copy.
         """
-        slot = chunk.slots[position]
-        row_key = chunk.row_keys[position]
-        record = chunk.records[position]
+        slot = chunk.slots[ordinal]
+        row_key = chunk.row_keys[ordinal]
+        record = chunk.records[ordinal]
         if self._store.failed:
-            reply.refused.append((position, messages.NOT_WRITING))
+            reply.refused.append((ordinal, messages.NOT_WRITING))
         elif row_key[:BUCKET_BYTES] not in self._live or self._topology.changed[slot] > message.epoch:
-            reply.refused.append((position, messages.STALE))
+            reply.refused.append((ordinal, messages.STALE))
         elif not record and is_whole_slot(row_key):
-            self._eviction.evict_slot(row_key[:BUCKET_BYTES], slot, partial(self._written, link, message, position))
+            self._eviction.evict_slot(row_key[:BUCKET_BYTES], slot, partial(self._written, link, message, ordinal))
         elif (local := self._store.find(slot, row_key)) is None:
-            again = partial(self._write_loaded, link, message, chunk, position)
-            self._loader.load(slot, row_key, again, partial(self._refuse_write, link, message, position))
+            again = partial(self._write_loaded, link, message, chunk, ordinal)
+            self._loader.load(slot, row_key, again, partial(self._refuse_write, link, message, ordinal))
         elif refuses(local, record) and not _is_stub_with_flag(record):
-            reply.refused.append((position, self._refuse_ordinary(link, message, slot, row_key, local, record)))
+            reply.refused.append((ordinal, self._refuse_ordinary(link, message, slot, row_key, local, record)))
         elif type(message) is messages.Sets and row_key in self._guarded:
-            reply.refused.append((position, messages.LINEARIZABLE))
+            reply.refused.append((ordinal, messages.LINEARIZABLE))
         elif not local and self._may_lack_evicted_write(link, message, slot, row_key, record):
             # S7: the write is acknowledged but not stored, so that the hint still makes the other owners evict the key.
             return True
         elif patches.is_patch(record):
-            is_written = self._write_patch(slot, row_key, local, record, position, reply)
-            if row_key in self._granter.with_sets and local[:8] != chunk.bases[position][:8]:
-                self._meet_set(link, message, chunk, position, local, reply if is_written else None)
+            is_written = self._write_patch(slot, row_key, local, record, ordinal, reply)
+            if row_key in self._granter.with_sets and local[:8] != chunk.bases[ordinal][:8]:
+                self._meet_set(link, message, chunk, ordinal, local, reply if is_written else None)
             if is_written:
                 return True
             if fetches and (local or self._topology.stores(self._peers.me, slot)):
-                retry = partial(self._write_loaded, link, message, chunk, position)
+                retry = partial(self._write_loaded, link, message, chunk, ordinal)
                 self._catch_up.bring(
                     link.peer, slot, row_key, lambda state: retry(fetches - 1 if state else 0), is_string=True
                 )
             else:  # it gets the whole string
-                reply.refused.append((position, messages.LACKING))
+                reply.refused.append((ordinal, messages.LACKING))
         elif collection_sync.is_stub(record):
             if (state := self._catch_up.staged.resolve(row_key, record)) is not None:
-                self._merge(link, slot, row_key, local, state, position, reply)
+                self._merge(link, slot, row_key, local, state, ordinal, reply)
                 return True
-            self._write_large(link, message, chunk, position, local)
+            self._write_large(link, message, chunk, ordinal, local)
         elif self._catch_up.is_backlogged(row_key, local) and deltas.is_delta(record):
-            reply.refused.append((position, messages.LACKING))
-        elif local and record and local[:8] == chunk.bases[position] and not needs_conversion(record):
+            reply.refused.append((ordinal, messages.LACKING))
+        elif local and record and local[:8] == chunk.bases[ordinal] and not needs_conversion(record):
             # V1: the record was made from this node's own, which was on the disk, so it needs no merge.
             self._incoming.store(slot, row_key, local, record, successor)
             return True
         elif type(local) is not bytes and self._needs_long_join(row_key, local, record):
-            self._write_long(link, message, chunk, position)
+            self._write_long(link, message, chunk, ordinal)
         elif type(local) is not bytes and self._tried is None and _is_long_delta(record):
-            self._write_cold(link, message, chunk, position)
+            self._write_cold(link, message, chunk, ordinal)
         else:
-            is_repair = not local and is_memory_row(row_key) and chunk.bases[position] == UNKNOWN
+            is_repair = not local and is_memory_row(row_key) and chunk.bases[ordinal] == UNKNOWN
             if not (is_repair and self._eviction.may_be_overwritten(slot, row_key, record)):
-                self._merge(link, slot, row_key, local, record, position, reply)
+                self._merge(link, slot, row_key, local, record, ordinal, reply)
             if row_key in self._granter.with_sets and type(message) is not messages.Sets:
-                self._meet_set(link, message, chunk, position, local, reply)
+                self._meet_set(link, message, chunk, ordinal, local, reply)
             return True
         return False
 
@@ -355,29 +355,29 @@ class Replica:
         return type(message) is Write and not (message.owner or is_kept or is_informed)
 
     def _meet_set(
-        self, link: Link, message: Write, chunk: Chunk, position: int, before: bytes, reply: WriteReply | None
+        self, link: Link, message: Write, chunk: Chunk, ordinal: int, before: bytes, reply: WriteReply | None
     ) -> None:
-        """Checks whether the write at `position` wins over a concurrent SET, which arrived while a node had the key's lease
+        """Checks whether the write at `ordinal` wins over a concurrent SET, which arrived while a node had the key's lease
         (R11).
 
         If so, the SET is added to `reply.hidden`. If the write is the leaseholder's update, and the SET was visible until
         then, this node's lease granter is told, too. `before` is the key's record before the write. `reply` is None if the
         write is not merged yet; then the write is assumed to win.
         """
-        slot = chunk.slots[position]
-        row_key = chunk.row_keys[position]
+        slot = chunk.slots[ordinal]
+        row_key = chunk.row_keys[ordinal]
         granter = self._granter
         overlapping = granter.overlapping_set(row_key)
         if reply is not None:
             if not versions.is_hidden(overlapping, self._store.find(slot, row_key) or b""):
                 return
-            reply.hidden.append((position, overlapping))
-        is_update = chunk.bases[position] != UNKNOWN and granter.has_held_since_set(link.peer, row_key)
+            reply.hidden.append((ordinal, overlapping))
+        is_update = chunk.bases[ordinal] != UNKNOWN and granter.has_held_since_set(link.peer, row_key)
         if is_update and not versions.is_hidden(overlapping, before):
-            granter.on_hidden_set(slot, row_key, overlapping, chunk.records[position], message.span)
+            granter.on_hidden_set(slot, row_key, overlapping, chunk.records[ordinal], message.span)
 
     def _write_patch(
-        self, slot: int, row_key: bytes, local: bytes, patch: bytes, position: int, reply: WriteReply
+        self, slot: int, row_key: bytes, local: bytes, patch: bytes, ordinal: int, reply: WriteReply
     ) -> bool:
         """Applies a patch, which changes a part of a large string, to this node's record `local` (V3).
 
@@ -389,7 +389,7 @@ class Replica:
         elif not patches.is_in(local, patch):
             return False
         elif stamp := versions.shadowing_stamp(local, patches.head_in(patch)):
-            reply.higher.append((position, stamp))
+            reply.higher.append((ordinal, stamp))
         return True
 
     def _refuse_ordinary(
@@ -422,28 +422,28 @@ class Replica:
             self._dots.retire(state)
             self._journal.store(slot, row_key, local[:8], conversion.with_state(local, b""))
 
-    def _write_large(self, link: Link, message: Write, chunk: Chunk, position: int, local: bytes) -> None:
+    def _write_large(self, link: Link, message: Write, chunk: Chunk, ordinal: int, local: bytes) -> None:
         """Handles a write that brings only the *stub* of a large collection: a list of the collection's changes without their
         data.
 
         This node fetches the changes that it lacks from the sender, and then acknowledges the write (V4). It refuses the
         write if the fetch fails, or if the key has become linearizable meanwhile.
         """
-        slot = chunk.slots[position]
-        row_key = chunk.row_keys[position]
-        stub = chunk.records[position]
+        slot = chunk.slots[ordinal]
+        row_key = chunk.row_keys[ordinal]
+        stub = chunk.records[ordinal]
 
         def caught_up(state: bytes | None) -> None:
             reply = self._late_write(link, message)
             # V10: it may have voted meanwhile, without this write.
             if needs_conversion(self._store.find(slot, row_key) or b"") and not _is_stub_with_flag(stub):
-                reply.refused.append((position, messages.LINEARIZABLE))
+                reply.refused.append((ordinal, messages.LINEARIZABLE))
             elif state is not None and collection_sync.has_all(state, stub):
-                reply.positions.append(position)
+                reply.ordinals.append(ordinal)
                 if row_key in self._granter.with_sets:
-                    self._meet_set(link, message, chunk, position, local, reply)
+                    self._meet_set(link, message, chunk, ordinal, local, reply)
             else:
-                reply.refused.append((position, messages.LACKING))
+                reply.refused.append((ordinal, messages.LACKING))
 
         if collection_sync.has_all(local, stub):
             caught_up(local)
@@ -454,23 +454,23 @@ class Replica:
         is_joined = self._tried is not None and self._tried.has_result(local, record)
         return not is_joined and self._catch_up.is_long_join(row_key, local, record)
 
-    def _write_long(self, link: Link, message: Write, chunk: Chunk, position: int) -> None:
+    def _write_long(self, link: Link, message: Write, chunk: Chunk, ordinal: int) -> None:
         """Merges a record into a large collection in time slices, because a merge in one go would block the event loop (V4).
 
         Afterwards the record takes the usual path of a write once more. That changes no data, but produces the late reply.
         """
-        slot = chunk.slots[position]
-        row_key = chunk.row_keys[position]
-        record = chunk.records[position]
+        slot = chunk.slots[ordinal]
+        row_key = chunk.row_keys[ordinal]
+        record = chunk.records[ordinal]
 
         def joined(state: bytes | None) -> None:
             if state is None:
-                self._late_write(link, message).refused.append((position, messages.LACKING))
+                self._late_write(link, message).refused.append((ordinal, messages.LACKING))
                 return
             # A join that only fills missing changes has the same checksum, and is not stored. So it would look necessary again.
             if (local := self._store.find(slot, row_key)) and local == state:
                 self._tried = _Tried(local, record, local)
-            self._write_loaded(link, message, chunk, position)
+            self._write_loaded(link, message, chunk, ordinal)
             self._tried = None
 
         self._catch_up.join(slot, row_key, record, joined)
@@ -482,7 +482,7 @@ class Replica:
         row_key: bytes,
         local: bytes,
         record: bytes,
-        position: int,
+        ordinal: int,
         reply: WriteReply,
     ) -> None:
         """Merges a received record into this node's record `local`, and stores the result.
@@ -506,12 +506,12 @@ class Replica:
         merge = self._merged_in_cache if is_memory_row(row_key) else self._merged
         state = self._incoming.store(slot, row_key, local, record, merge)
         if state != record and (stamp := versions.shadowing_stamp(state, record)):
-            reply.higher.append((position, stamp))
+            reply.higher.append((ordinal, stamp))
             leaseholder = self._granter.leaseholder_of(row_key)
             is_replaced = versions.is_replaced(record, state)
             is_replaced = is_replaced or has_found(self._shared.proposals, row_key, record, stamp)
             if leaseholder or is_replaced:
-                reply.contested.append(position)
+                reply.contested.append(ordinal)
                 reply.leaseholders.append(b"" if is_replaced else leaseholder)
         if isinstance(state, rows.IndexedCollection) and len(state.cloud) + len(state.progress.missing) > GAP_DOTS:
             self._fill_gap(link, slot, row_key)
@@ -561,17 +561,17 @@ class Replica:
             self._catch_up.bring(link.peer, slot, row_key, lambda _state: None)
 
     def _write_loaded(
-        self, link: Link, message: Write, chunk: Chunk, position: int, fetches: int = PATCH_FETCHES
+        self, link: Link, message: Write, chunk: Chunk, ordinal: int, fetches: int = PATCH_FETCHES
     ) -> None:
         """Tries again to store a record that had to wait, and puts the outcome into the late reply to its message.
 
         All checks are repeated, because the log may have failed meanwhile, or the slot or the bucket may have changed.
         """
-        if self._write_one(link, message, chunk, position, self._late_write(link, message), fetches):
-            self._written(link, message, position)
+        if self._write_one(link, message, chunk, ordinal, self._late_write(link, message), fetches):
+            self._written(link, message, ordinal)
             may_meet_transaction = self._pending_groups and type(message) is messages.Sets
-            if may_meet_transaction and self._pending_among([chunk.row_keys[position]]):
-                self._late_write(link, message).pending.append(position)
+            if may_meet_transaction and self._pending_among([chunk.row_keys[ordinal]]):
+                self._late_write(link, message).pending.append(ordinal)
 
     def _refusal(self, message: Write) -> int:
         """Returns the code of the reason to refuse a whole write message, or 0 if there is no such reason.
@@ -611,9 +611,9 @@ class Replica:
         cold: list[int] = []
         size = 0
         if None in records or list(map(_checksum_of, records)) != message.digests:
-            for position, (record, digest) in enumerate(zip(records, message.digests, strict=False)):
+            for ordinal, (record, digest) in enumerate(zip(records, message.digests, strict=False)):
                 if record is None:
-                    cold.append(position)
+                    cold.append(ordinal)
                 elif record[CHECKSUM] != digest[CHECKSUM]:
                     try:
                         difference = (
@@ -622,10 +622,10 @@ class Replica:
                             else without_waiting(_difference, record, digest)
                         )
                     except PageCold, PageUnreadable:
-                        cold.append(position)
+                        cold.append(ordinal)
                         continue
                     if difference is not None:
-                        differing.append((position, difference))
+                        differing.append((ordinal, difference))
                         size += size_of(difference)
         changed = self._topology.changed
         stale = (
@@ -638,21 +638,21 @@ class Replica:
             hinted = self._hints.hints_of(message.row_keys[0]) if message.digests == [b""] else []
             self._reply(link, ReadReply(message.id, [], differing, [], hinted, pending), message.synced)
             return
-        for position in cold:
-            if position not in stale:
-                slot = message.slots[position]
-                row_key = message.row_keys[position]
-                digest = message.digests[position]
-                again = partial(self._read_loaded, link, message.id, message.synced, position, slot, row_key, digest)
-                refuse = partial(self._refuse_read, link, message.id, message.synced, position)
-                if records[position] is None:
+        for ordinal in cold:
+            if ordinal not in stale:
+                slot = message.slots[ordinal]
+                row_key = message.row_keys[ordinal]
+                digest = message.digests[ordinal]
+                again = partial(self._read_loaded, link, message.id, message.synced, ordinal, slot, row_key, digest)
+                refuse = partial(self._refuse_read, link, message.id, message.synced, ordinal)
+                if records[ordinal] is None:
                     self._loader.load(slot, row_key, again, refuse)
                 else:  # it lacks a page
                     again()
         unanswered = {*cold, *stale}
-        positions = [position for position in range(len(message.slots)) if position not in unanswered]
-        refused = [(position, messages.STALE) for position in stale]
-        self._reply_in_frames(link, ReadReply(message.id, positions, differing, refused, [], pending), message.synced)
+        ordinals = [ordinal for ordinal in range(len(message.slots)) if ordinal not in unanswered]
+        refused = [(ordinal, messages.STALE) for ordinal in stale]
+        self._reply_in_frames(link, ReadReply(message.id, ordinals, differing, refused, [], pending), message.synced)
 
     def _pending_among(self, row_keys: Sequence[bytes]) -> list[int]:
         """Returns the indexes of those row keys that an unfinished transaction is about to change (R21)."""
@@ -671,30 +671,30 @@ class Replica:
         records = dict(reply.differing)
         part = ReadReply(reply.id, [], [], reply.refused, [], reply.pending)
         size = 0
-        for position in reply.positions:
-            part.positions.append(position)
-            if position in records:
-                part.differing.append((position, records[position]))
-                size += size_of(records[position])
+        for ordinal in reply.ordinals:
+            part.ordinals.append(ordinal)
+            if ordinal in records:
+                part.differing.append((ordinal, records[ordinal]))
+                size += size_of(records[ordinal])
                 if size > self._config.frame_bytes_max:
                     self._reply(link, part, synced)
                     part = ReadReply(reply.id, [], [], [], [], reply.pending)
                     size = 0
-        if part.positions or part.refused:
+        if part.ordinals or part.refused:
             self._reply(link, part, synced)
 
     def _read_loaded(
-        self, link: Link, request_id: int, synced: bool, position: int, slot: int, row_key: bytes, digest: bytes
+        self, link: Link, request_id: int, synced: bool, ordinal: int, slot: int, row_key: bytes, digest: bytes
     ) -> None:
         """Compares a record that had to be loaded with the reader's digest, and adds the result to the late reply to the read."""
         reply = self._late_read(link, request_id, synced)
         if row_key[:BUCKET_BYTES] not in self._live:  # flushed during the load
-            reply.refused.append((position, messages.STALE))
+            reply.refused.append((ordinal, messages.STALE))
             return
         record = self._store.find(slot, row_key)
         assert record is not None
         differences: list[bytes | None] = []
-        pending = [position] if self._pending_groups and self._pending_among([row_key]) else []
+        pending = [ordinal] if self._pending_groups and self._pending_among([row_key]) else []
 
         def compare() -> None:
             differences.append(_difference(record, digest))
@@ -702,11 +702,11 @@ class Replica:
         def answer(fault: PageUnreadable | None) -> None:
             if fault is None:
                 late = self._late_read(link, request_id, synced)
-                late.positions.append(position)
+                late.ordinals.append(ordinal)
                 late.pending.extend(pending)
-                late.differing.extend((position, each) for each in differences if each is not None)
+                late.differing.extend((ordinal, each) for each in differences if each is not None)
             else:  # B1: the record that takes its place may have later writes
-                self._refuse_read(link, request_id, synced, position, fault.failure)
+                self._refuse_read(link, request_id, synced, ordinal, fault.failure)
 
         try:
             without_waiting(compare)
@@ -716,7 +716,7 @@ class Replica:
             if self._loader.has_room_for_pages:
                 self._loader.read_pages(compare, answer)
             else:
-                reply.refused.append((position, messages.OVERLOADED))
+                reply.refused.append((ordinal, messages.OVERLOADED))
         else:
             answer(None)
 
@@ -728,8 +728,8 @@ class Replica:
         self._turn.asked |= turn_end.LOADED_KEYS
         return self.late_writes.setdefault((id(link), message.id), (link, reply, message))[1]
 
-    def _written(self, link: Link, message: Write, position: int) -> None:
-        self._late_write(link, message).positions.append(position)
+    def _written(self, link: Link, message: Write, ordinal: int) -> None:
+        self._late_write(link, message).ordinals.append(ordinal)
 
     def _late_read(self, link: Link, request_id: int, synced: bool) -> ReadReply:
         """Returns this turn's late reply to a read request, and creates the reply if there is none yet."""
@@ -737,17 +737,17 @@ class Replica:
         self._turn.asked |= turn_end.LOADED_KEYS
         return self.late_reads.setdefault((id(link), request_id, synced), (link, reply, synced))[1]
 
-    def _refuse_write(self, link: Link, message: Write, position: int, error: Failure) -> None:
-        self._late_write(link, message).refused.append((position, _reason(error)))
+    def _refuse_write(self, link: Link, message: Write, ordinal: int, error: Failure) -> None:
+        self._late_write(link, message).refused.append((ordinal, _reason(error)))
 
-    def _refuse_read(self, link: Link, request_id: int, synced: bool, position: int, error: Failure) -> None:
-        self._late_read(link, request_id, synced).refused.append((position, _reason(error)))
+    def _refuse_read(self, link: Link, request_id: int, synced: bool, ordinal: int, error: Failure) -> None:
+        self._late_read(link, request_id, synced).refused.append((ordinal, _reason(error)))
 
     def gather_late(self) -> None:
         """Queues the late replies of this turn for sending. It runs at the end of the turn."""
         if self.late_writes:
             for link, reply, message in self.late_writes.values():
-                if reply.positions or reply.refused:  # a reply without positions would acknowledge the whole frame
+                if reply.ordinals or reply.refused:  # a reply without ordinals would acknowledge the whole frame
                     self._replies_to(message).append((link, reply))
             self.late_writes = {}
         if self.late_reads:

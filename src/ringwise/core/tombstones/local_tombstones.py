@@ -74,7 +74,7 @@ class Lookup:
     records: Sequence[DeadRecord]
     then: Callable[[Lookup], None]
     confirmed: bool = False  # all owners have agreed that these are dead
-    same: list[int] = field(default_factory=list)  # positions of the records that this node has, too
+    same: list[int] = field(default_factory=list)  # ordinals of the records that this node has, too
     absent: list[int] = field(default_factory=list)
     log_position: int = -1  # up to which the log has what was found; -1: not known before the end of the turn
     parts: int = 1  # unfinished parts: one for the records in memory, and one for each record that is being loaded
@@ -248,11 +248,11 @@ class LocalTombstones:
             self._clock.floor = max(self._clock.floor, floor)
         lookup = Lookup(records, partial(self._answer_when_synced, then), confirmed=bool(floor))
 
-        def look_up(positions: range, following: Callable[[], None]) -> None:
+        def look_up(ordinals: range, following: Callable[[], None]) -> None:
             lookup.parts += 1
-            known = self._remains_of(records[positions.start : positions.stop])
-            lookup.same += compress(positions, known)
-            self._look_up(lookup, list(compress(positions, map(not_, known))))
+            known = self._remains_of(records[ordinals.start : ordinals.stop])
+            lookup.same += compress(ordinals, known)
+            self._look_up(lookup, list(compress(ordinals, map(not_, known))))
             following()
 
         self._with_remains(records, partial(self._in_parts, records, look_up, lookup.finish_part))
@@ -290,7 +290,7 @@ class LocalTombstones:
             for (row_key, digest, member), remains in zip(records, known, strict=True)
         ]
 
-    def _look_up(self, lookup: Lookup, positions: Sequence[int]) -> None:
+    def _look_up(self, lookup: Lookup, ordinals: Sequence[int]) -> None:
         """Compares the records with these indexes in `lookup.records` with this node's copies, and notes in `lookup` which
         are the same or absent.
 
@@ -300,27 +300,27 @@ class LocalTombstones:
         confirmed = lookup.confirmed
         live = self._live
         is_dead = self._judge()
-        found = self._find([lookup.records[position] for position in positions])
-        for position, ((row_key, digest, member), slot, record) in zip(positions, found, strict=True):
+        found = self._find([lookup.records[ordinal] for ordinal in ordinals])
+        for ordinal, ((row_key, digest, member), slot, record) in zip(ordinals, found, strict=True):
             if row_key[:BUCKET_BYTES] not in live:  # flushed: neither the same nor absent
                 continue
             if record is None:
                 lookup.parts += 1
-                self._loader.load(slot, row_key, partial(self._look_up, lookup, [position]), lookup.finish_part)
+                self._loader.load(slot, row_key, partial(self._look_up, lookup, [ordinal]), lookup.finish_part)
             elif member is not None:
                 with suppress(PageUnreadable):  # neither the same nor absent
                     if not (local := versions.digest_of_member(record, member)):
-                        lookup.absent.append(position)
+                        lookup.absent.append(ordinal)
                     elif local == digest and (confirmed or versions.is_removed(record, member, self._dead_since_ms)):
-                        lookup.same.append(position)
+                        lookup.same.append(ordinal)
             elif not (local := record[:DIGEST_BYTES]):
-                lookup.absent.append(position)
+                lookup.absent.append(ordinal)
             elif needs_conversion(record) and conversion.hides_ordinary_state(record):
                 # V10: once some owners had dropped a tentative state, it would not count, and the hidden value would be back.
                 if self._topology.owners[slot][0] == self._peers.me and is_dead(record):
                     self._linearizable.settle(row_key)
             elif local == digest and (confirmed or is_dead(record)):
-                lookup.same.append(position)
+                lookup.same.append(ordinal)
         lookup.finish_part()
 
     def _answer_when_synced(self, then: Callable[[list[int]], None], lookup: Lookup) -> None:
@@ -467,9 +467,9 @@ class LocalTombstones:
             self._peers.post(link, encode(CheckReply(message.id, [], refusal)))
             return
 
-        def checked(positions: list[int]) -> None:
+        def checked(ordinals: list[int]) -> None:
             refusal = self._refusal(message.epoch)
-            self._peers.post(link, encode(CheckReply(message.id, [] if refusal else positions, refusal)))
+            self._peers.post(link, encode(CheckReply(message.id, [] if refusal else ordinals, refusal)))
 
         self.check(_records_in(message), checked, message.floor)
 

@@ -107,11 +107,11 @@ class Round:
         the second check it is a stamp, and the owners refuse writes in frames with older stamps from then on.
         """
         for owner, records, reply in self._ask_owners(self._candidates.by_owner, partial(self._ask_to_check, floor)):
-            self._note_agreement(owner, records, reply.positions)
+            self._note_agreement(owner, records, reply.ordinals)
 
-    def _note_agreement(self, _owner: NodeId, records: list[DeadRecord], positions: Iterable[int]) -> None:
-        for position in set(range(len(records))).difference(positions):
-            self._candidates.records.discard(records[position])
+    def _note_agreement(self, _owner: NodeId, records: list[DeadRecord], ordinals: Iterable[int]) -> None:
+        for ordinal in set(range(len(records))).difference(ordinals):
+            self._candidates.records.discard(records[ordinal])
 
     def _wait_for_quiescence(self) -> int:
         """Issues a stamp, waits until all nodes have finished the work that was running at that time, and returns the stamp."""
@@ -148,7 +148,7 @@ class Round:
             message = CheckTombstones(request_id, self._candidates.epoch, *_columns(records), floor)
             return self._job.ask(owner, message, CheckReply, background=True)
         own = self._job.expect(owner)
-        self._local.check(records, lambda positions: own.take(CheckReply(request_id, positions, 0)), floor)
+        self._local.check(records, lambda ordinals: own.take(CheckReply(request_id, ordinals, 0)), floor)
         return own
 
     def _ask_to_drop(self, stamp: int, owner: NodeId, records: list[DeadRecord]) -> Question[DropReply]:

@@ -150,8 +150,8 @@ class ParticipantVoting:
         self._keys = len(groups)
         for frames in self._in_frames(groups):
             for frame, unfit in zip(frames, self._ask(frames, with_intents=False), strict=True):
-                positions = {*self._voter.unfit(frame.sent, NO_BALLOT)}.union(*unfit.values())
-                found += map(frame.groups.__getitem__, sorted(positions))
+                ordinals = {*self._voter.unfit(frame.sent, NO_BALLOT)}.union(*unfit.values())
+                found += map(frame.groups.__getitem__, sorted(ordinals))
         return found
 
     def _in_frames(self, groups: list[Group]) -> Iterator[list[Frame]]:

@@ -111,8 +111,8 @@ class ReadsAtOwner:
         self.known: set[bytes] = set()  # row keys of large collections that this node lacks
         self._deadlines = self._timers.watch(self.open, HEDGES * shared.config.hedge_ms, self._check)
 
-    def take_over(self, batch: ReadBatch, position: int) -> bool:
-        """Takes over those readers of the read at index `position` in `batch` that can do without a local copy of the large
+    def take_over(self, batch: ReadBatch, ordinal: int) -> bool:
+        """Takes over those readers of the read at index `ordinal` in `batch` that can do without a local copy of the large
         collection. Returns True if no reader remains with the read.
 
         A reader that needs only the outline gets it from an owner. A reader whose command can run on an owner fails with
@@ -121,18 +121,18 @@ class ReadsAtOwner:
         """
         level = batch.level
         bucket = batch.bucket
-        row_key = batch.row_keys[position]
+        row_key = batch.row_keys[ordinal]
         if level is None or bucket is None:
             return False
-        if not self._peers.up(batch.sets[position].serving):
+        if not self._peers.up(batch.sets[ordinal].serving):
             return False
-        first = batch.sinks[position]
-        readers = first.sinks if isinstance(first, FanOut) else [(first, batch.indexes[position])]
+        first = batch.sinks[ordinal]
+        readers = first.sinks if isinstance(first, FanOut) else [(first, batch.indexes[ordinal])]
         leaving = [each for each in readers if each[0].need() != MEMBERS]
         readers[:] = [each for each in readers if each[0].need() == MEMBERS]
         if not readers:
-            batch.tally.close(position)
-            batch.sinks[position] = NULL_SINK
+            batch.tally.close(ordinal)
+            batch.sinks[ordinal] = NULL_SINK
         for sink, index in leaving:
             if sink.need() == OUTLINE:
                 sink.reads_at_length(index)

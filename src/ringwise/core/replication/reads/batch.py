@@ -30,7 +30,7 @@ class ReadRequest(BatchRequest["ReadBatch"]):
     """The reads of a batch that one node is asked for."""
 
     is_fallback: bool = False  # the peer is no owner of these keys (R2)
-    to_fetch: frozenset[int] = frozenset()  # positions whose answers count only after a fetch (V4)
+    to_fetch: frozenset[int] = frozenset()  # ordinals whose answers count only after a fetch (V4)
 
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, ReadReply) and self in self.batch.pending:
@@ -45,7 +45,7 @@ class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
     """The reads with the same bucket and consistency level that begin in one iteration of the event loop. They are sent and
     counted together.
 
-    A read is identified by its *position*, its index in the batch's lists. Several *readers*, such as clients' commands, may
+    A read is identified by its *ordinal*, its index in the batch's lists. Several *readers*, such as clients' commands, may
     share one read. `records` has this node's own record for each read, or b"" if it has none.
     """
 
@@ -57,21 +57,21 @@ class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
     records: list[bytes] = field(default_factory=list)
     sinks: list[Sink] = field(default_factory=list)
     indexes: list[int] = field(default_factory=list)
-    about: dict[int, list[About]] = field(default_factory=dict)  # by position, for reads of some members
+    about: dict[int, list[About]] = field(default_factory=dict)  # by ordinal, for reads of some members
     is_fallback: bool = False  # this node takes the place of an owner (R2)
-    # By position: the fallback nodes that have answered without a copy. They count only beside an owner (R2).
+    # By ordinal: the fallback nodes that have answered without a copy. They count only beside an owner (R2).
     without_copy: dict[int, list[NodeId]] | None = None
-    asked: list[tuple[NodeId, Sequence[int]]] = field(default_factory=list)  # the nodes asked so far, with positions
+    asked: list[tuple[NodeId, Sequence[int]]] = field(default_factory=list)  # the nodes asked so far, with ordinals
     hedges: int = 0  # how often a further owner was asked because answers were slow
     # Positions whose readers take the record of a linearizable key as it is (V10).
     raw: set[int] = field(default_factory=set)
-    differing: dict[int, list[bytes]] = field(default_factory=dict)  # records of others, by position
-    # The stubs and excerpts for which this node fetches a collection, by position and peer.
+    differing: dict[int, list[bytes]] = field(default_factory=dict)  # records of others, by ordinal
+    # The stubs and excerpts for which this node fetches a collection, by ordinal and peer.
     fetching: dict[tuple[int, NodeId], bytes] | None = None
     counter: AnswerCounter = LATER  # set when the batch is sent, as are the following two
     digests: list[bytes] = LATER
     synced: bool = LATER  # owners answer only with what is on their disks (R3)
-    _positions: dict[bytes, int] = field(default_factory=dict)  # by row key, of `_indexed_rows` reads
+    _ordinals: dict[bytes, int] = field(default_factory=dict)  # by row key, of `_indexed_rows` reads
     _indexed_rows: int = 0
 
     @property
@@ -81,9 +81,9 @@ class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
         """
         return self.level is not None and self.level.repair
 
-    def lacking_copy(self, position: int) -> Sequence[NodeId]:
-        """Returns the fallback nodes that have answered the read at this position, and have no copy of its key."""
-        return self.without_copy.get(position, ()) if self.without_copy else ()
+    def lacking_copy(self, ordinal: int) -> Sequence[NodeId]:
+        """Returns the fallback nodes that have answered the read at this ordinal, and have no copy of its key."""
+        return self.without_copy.get(ordinal, ()) if self.without_copy else ()
 
     def join(
         self, row_key: bytes, local_record: bytes, about: About | None, sink: Sink, index: int, raw: bool = False
@@ -95,32 +95,32 @@ class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
         False if the two readers cannot use the same answer. That is so if they differ in `raw`, or if this node is no owner
         and only one of them needs all members of a collection.
         """
-        for position in range(self._indexed_rows, len(self.row_keys)):
-            self._positions[self.row_keys[position]] = position
+        for ordinal in range(self._indexed_rows, len(self.row_keys)):
+            self._ordinals[self.row_keys[ordinal]] = ordinal
         self._indexed_rows = len(self.row_keys)
-        position = self._positions.get(row_key, -1)
-        if position < 0 or self.records[position] is not local_record or (position in self.raw) != raw:
+        ordinal = self._ordinals.get(row_key, -1)
+        if ordinal < 0 or self.records[ordinal] is not local_record or (ordinal in self.raw) != raw:
             return False
-        if not self.owned and (about is None) == (position in self.about):
+        if not self.owned and (about is None) == (ordinal in self.about):
             return False  # a reader of some members would have to fetch all
-        if position in self.about:
+        if ordinal in self.about:
             if about is None:
-                del self.about[position]
+                del self.about[ordinal]
             else:
-                self.about[position].append(about)
-        readers = self.sinks[position]
+                self.about[ordinal].append(about)
+        readers = self.sinks[ordinal]
         if type(readers) is not FanOut:
-            readers = self.sinks[position] = FanOut(readers, self.indexes[position])
+            readers = self.sinks[ordinal] = FanOut(readers, self.indexes[ordinal])
         readers.add(sink, index)
         return True
 
-    def names(self, position: int) -> Names:
-        """Returns the members of a collection that the readers at this position ask about, or None if they need all members."""
+    def names(self, ordinal: int) -> Names:
+        """Returns the members of a collection that the readers at this ordinal ask about, or None if they need all members."""
         names: set[bytes] = set()
-        for about in self.about.get(position, ()):
+        for about in self.about.get(ordinal, ()):
             some = about()
             if some is None:
-                del self.about[position]
+                del self.about[ordinal]
                 return None
             names.update(some)
-        return names if position in self.about else None
+        return names if ordinal in self.about else None

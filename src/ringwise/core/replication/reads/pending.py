@@ -108,21 +108,21 @@ class PendingReads:
         self._steps.run(key, Step(READ_LATEST), STRONG, Then(lambda _: read(_HasWaited(sink, index)), fail), 0, bucket)
         return True
 
-    def take_over(self, batch: ReadBatch, position: int) -> None:
-        """Handles an owner's report of pending changes on the key of the read at index `position` in `batch`.
+    def take_over(self, batch: ReadBatch, ordinal: int) -> None:
+        """Handles an owner's report of pending changes on the key of the read at index `ordinal` in `batch`.
 
         It detaches from that read the readers that have to wait. They read again when the transaction has ended.
         """
-        if position in batch.raw or not batch.tally.is_open(position):
+        if ordinal in batch.raw or not batch.tally.is_open(ordinal):
             return
-        first = batch.sinks[position]
-        key = key_of(batch.row_keys[position])
-        names = batch.names(position)
-        readers = first.sinks if type(first) is FanOut else [(first, batch.indexes[position])]
+        first = batch.sinks[ordinal]
+        key = key_of(batch.row_keys[ordinal])
+        names = batch.names(ordinal)
+        readers = first.sinks if type(first) is FanOut else [(first, batch.indexes[ordinal])]
         about = None if names is None else lambda: names
         readers[:] = [each for each in readers if not self.delays(batch, key, *each, about)]
         if not readers:
-            batch.sinks[position] = NULL_SINK
+            batch.sinks[ordinal] = NULL_SINK
 
     def _has_majority(self, replicas: Replicas) -> bool:
         return replicas.is_majority({*filter(self._shared.peers.is_up, replicas.writers)})

@@ -53,7 +53,7 @@ _checksum_of = itemgetter(slice(8))
 class ReadQuorum:
     """Sends batches of reads to the owners, counts their answers, and answers each read when R copies are known.
 
-    A read is identified by its *position*, its index in its batch. Several *readers*, such as clients' commands, may share
+    A read is identified by its *ordinal*, its index in its batch. Several *readers*, such as clients' commands, may share
     one read. A *fallback node* answers in the place of an owner that is down, as in Dynamo's sloppy quorum.
 
     For a large value, an owner may answer with a *stub*, which has no data and only says which changes the owner has. It may
@@ -100,7 +100,7 @@ class ReadQuorum:
         batch.begin(self._peers, self._topology, self._now.now_ms, reading=True)
         tally = batch.tally
         if batch.about or not _ONLY_BYTES.issuperset(map(type, batch.records)):
-            batch.digests = list(map(partial(self._digest, batch), tally.positions))
+            batch.digests = list(map(partial(self._digest, batch), tally.ordinals))
         else:
             batch.digests = [*map(_checksum_of, batch.records)]
         # R3, R7: such a read shows only what is on the disk.
@@ -114,9 +114,9 @@ class ReadQuorum:
             self.unsynced.append(batch)
             self._turn.asked |= turn_end.ACKNOWLEDGEMENTS
         elif batch.owned:
-            self._count(batch, tally.positions)
+            self._count(batch, tally.ordinals)
         elif batch.is_fallback:
-            copies = self._copies(batch, tally.positions, {})
+            copies = self._copies(batch, tally.ordinals, {})
             batch.asked.append((self._peers.me, copies))
             self._count(batch, copies)
         are_all_near = batch.replicas.datacenter is not None or not self._topology.spans_datacenters
@@ -131,14 +131,14 @@ class ReadQuorum:
             chosen = self._by_distance(batch) if self._topology.distances and not batch.raw else self._spread(batch)
             return all(map(partial(self._ask, batch, request_id=batch.id), chosen, chosen.values()))
         for owner in self._other_owners(batch, 0)[: batch.need - batch.owned]:
-            if not self._ask(batch, owner, batch.tally.positions, batch.id):
+            if not self._ask(batch, owner, batch.tally.ordinals, batch.id):
                 return False
         return True
 
-    def _other_owners(self, batch: ReadBatch, position: int) -> list[NodeId]:
-        """Returns the owners of the read at this position, without this node, in the order in which they are to be asked."""
+    def _other_owners(self, batch: ReadBatch, ordinal: int) -> list[NodeId]:
+        """Returns the owners of the read at this ordinal, without this node, in the order in which they are to be asked."""
         # hot path
-        others = [*batch.sets[position].serving]
+        others = [*batch.sets[ordinal].serving]
         if batch.owned:
             others.remove(self._peers.me)
         # R11: the owners at which updates acquire leases, since only these keep a new linearizable flag from refusing the write.
@@ -147,14 +147,14 @@ class ReadQuorum:
             if slow := self._topology.slow:
                 others.sort(key=lambda owner: slow.get(owner, 0))
             return others
-        first = (self._rotation + position) % len(others)
+        first = (self._rotation + ordinal) % len(others)
         others = others[first:] + others[:first]
         if self._topology.distances:
             others.sort(key=self._topology.distances.__getitem__)
         return others
 
     def _by_distance(self, batch: ReadBatch) -> dict[NodeId, list[int]]:
-        """Chooses the nearest owners for each read. Returns a dictionary that maps each chosen owner to the positions of the
+        """Chooses the nearest owners for each read. Returns a dictionary that maps each chosen owner to the ordinals of the
         reads to send it.
 
         Among equally near owners, it prefers those that were already chosen for other reads, so that fewer requests are
@@ -165,19 +165,19 @@ class ReadQuorum:
         missing = batch.need - batch.owned
         chosen: dict[NodeId, list[int]] = {}
         by_set: dict[int, list[list[int]]] = {}
-        for position, identity in enumerate(map(id, batch.sets)):
+        for ordinal, identity in enumerate(map(id, batch.sets)):
             if (requests := by_set.get(identity)) is None:
-                owners = self._other_owners(batch, position)
+                owners = self._other_owners(batch, ordinal)
                 if not chosen.keys().isdisjoint(owners):
                     owners.sort(key=lambda owner: (distances[owner], owner not in chosen))
                 requests = by_set[identity] = [chosen.setdefault(owner, []) for owner in owners[:missing]]
-            for positions in requests:
-                positions.append(position)
+            for ordinals in requests:
+                ordinals.append(ordinal)
         return chosen
 
     def _spread(self, batch: ReadBatch) -> dict[NodeId, list[int]]:
         """Chooses owners for each read, regardless of distance. Returns a dictionary that maps each chosen owner to the
-        positions of the reads to send it.
+        ordinals of the reads to send it.
 
         It prefers owners that were already chosen for other reads, so that fewer requests are needed. The exception is a
         batch with reads that bypass consensus (`batch.raw`), such as the read of a read-modify-write. That batch asks the
@@ -189,34 +189,34 @@ class ReadQuorum:
         shift = self._rotation
         chosen: dict[NodeId, list[int]] = {}
         if batch.raw or not missing:
-            for position in batch.tally.positions:
-                for owner in self._other_owners(batch, position)[:missing]:
-                    chosen.setdefault(owner, []).append(position)
+            for ordinal in batch.tally.ordinals:
+                for owner in self._other_owners(batch, ordinal)[:missing]:
+                    chosen.setdefault(owner, []).append(ordinal)
             return chosen
-        for position, replicas in enumerate(batch.sets):
+        for ordinal, replicas in enumerate(batch.sets):
             wanted = missing
             owners = replicas.serving
             for owner in owners if shift & 1 else reversed(owners):
                 if owner in chosen:
-                    chosen[owner].append(position)
+                    chosen[owner].append(ordinal)
                     if not (wanted := wanted - 1):
                         break
             else:
                 others = [owner for owner in owners if owner != me and owner not in chosen]
-                for owner in (others * 2)[(shift + position) % len(others) :][:wanted]:
-                    chosen[owner] = [position]
+                for owner in (others * 2)[(shift + ordinal) % len(others) :][:wanted]:
+                    chosen[owner] = [ordinal]
         return chosen
 
-    def _digest(self, batch: ReadBatch, position: int) -> bytes:
-        """Returns the digest of this node's record for the read at this position. The digest is sent with the read, and an
+    def _digest(self, batch: ReadBatch, ordinal: int) -> bytes:
+        """Returns the digest of this node's record for the read at this ordinal. The digest is sent with the read, and an
         owner replies with data only if its own record does not match.
 
         The digest is usually the record's checksum. For a large value, the digest instead says which changes this node has,
         so that the owner sends only the missing ones. A read of a whole collection still uses the checksum if its consistency
         level waits for read repair, because the copies must then be entirely equal (R3).
         """
-        record = batch.records[position]
-        names = batch.names(position)
+        record = batch.records[ordinal]
+        names = batch.names(ordinal)
         is_checksum = (batch.repair and names is None) or (type(record) is bytes and not batch.about)
         try:
             return (
@@ -234,25 +234,25 @@ class ReadQuorum:
         self._rotation += 1
         chosen: dict[tuple[NodeId, bool], list[int]] = {}
         hopeless: list[int] = []
-        for replicas, asked, answers, positions in _alike(batch):
+        for replicas, asked, answers, ordinals in _alike(batch):
             # R10: any of the owners may be the one that its data centre needs.
             missing = len(replicas.owners) if replicas.by_datacenter else batch.need - answers + extra
             nodes = self._candidates(batch, replicas, asked)[:missing] if missing > 0 else []
             if answers + len(nodes) < batch.need:
-                hopeless += positions
+                hopeless += ordinals
                 continue
             for node in nodes:
-                chosen.setdefault((node, node not in replicas.owners), []).extend(positions)
+                chosen.setdefault((node, node not in replicas.owners), []).extend(ordinals)
         own = chosen.pop((self._peers.me, True), None)
         sent = [
-            self._ask(batch, node, sorted(positions), self._peers.next_id(), is_fallback)
-            for (node, is_fallback), positions in chosen.items()
+            self._ask(batch, node, sorted(ordinals), self._peers.next_id(), is_fallback)
+            for (node, is_fallback), ordinals in chosen.items()
         ]
         if own:  # its copies have counted before, so it has none of these
             batch.asked.append((self._peers.me, own))
             self._note_no_copy(batch, self._peers.me, own)
-        for position in hopeless:
-            self.fail(batch, position)
+        for ordinal in hopeless:
+            self.fail(batch, ordinal)
         if not batch.tally.open:
             self.sent.pop(batch.id, None)
         elif own or not all(sent):
@@ -280,12 +280,12 @@ class ReadQuorum:
         return candidates
 
     def _ask(
-        self, batch: ReadBatch, node: NodeId, positions: Sequence[int], request_id: int, is_fallback: bool = False
+        self, batch: ReadBatch, node: NodeId, ordinals: Sequence[int], request_id: int, is_fallback: bool = False
     ) -> bool:
-        """Sends the reads at these positions to one node. Returns False if the request cannot be sent."""
+        """Sends the reads at these ordinals to one node. Returns False if the request cannot be sent."""
         # hot path
-        request = ReadRequest(batch, node, positions, request_id, batch.started_ms, None, is_fallback)
-        batch.asked.append((node, positions))
+        request = ReadRequest(batch, node, ordinals, request_id, batch.started_ms, None, is_fallback)
+        batch.asked.append((node, ordinals))
         if not self._peers.ask(node, request, self._frame(request)):
             return False
         batch.pending[request] = None
@@ -295,8 +295,8 @@ class ReadQuorum:
         # hot path
         batch = request.batch
         columns: tuple[Any, Any, Any] = batch.slots, batch.row_keys, batch.digests
-        if len(request.positions) < len(batch.slots):
-            pick = picker(request.positions)
+        if len(request.ordinals) < len(batch.slots):
+            pick = picker(request.ordinals)
             columns = pick(batch.slots), pick(batch.row_keys), pick(batch.digests)
         if not request.is_fallback:
             return encode(messages.Read(request.id, batch.epoch, batch.synced, *columns))
@@ -304,7 +304,7 @@ class ReadQuorum:
         return encode(messages.FallbackRead(request.id, batch.epoch, batch.synced, *columns, absent=absent))
 
     def _absent_owners(self, request: ReadRequest) -> tuple[NodeId, ...]:
-        owners = {owner for position in request.positions for owner in request.batch.sets[position].serving}
+        owners = {owner for ordinal in request.ordinals for owner in request.batch.sets[ordinal].serving}
         return tuple(sorted(owner for owner in owners if not self._peers.is_up(owner)))
 
     # -- answers
@@ -315,7 +315,7 @@ class ReadQuorum:
         """
         for batch in batches:
             batch.end_log_wait()
-            self._count(batch, batch.tally.positions)
+            self._count(batch, batch.tally.ordinals)
 
     def give_up_sync(self, batches: list[ReadBatch]) -> None:
         """Asks other owners to answer these batches in the place of this node. The batches have waited for this node's commit
@@ -332,14 +332,14 @@ class ReadQuorum:
         """
         # hot path
         batch = request.batch
-        asked = request.positions
+        asked = request.ordinals
         if message.pending:
             for at in message.pending:
                 self._pending.take_over(batch, asked[at])
-        if len(asked) < batch.tally.count and (message.positions or message.differing or message.refused):
-            message = ReadReply(  # with the positions in the batch
+        if len(asked) < batch.tally.count and (message.ordinals or message.differing or message.refused):
+            message = ReadReply(  # with the ordinals in the batch
                 message.id,
-                list(request.in_batch(message.positions)),
+                list(request.in_batch(message.ordinals)),
                 [(asked[at], record) for at, record in message.differing],
                 [(asked[at], reason) for at, reason in message.refused],
             )
@@ -350,7 +350,7 @@ class ReadQuorum:
                     (at, patches.expanded(batch.records[at], each)) for at, each in message.differing
                 ]
             to_fetch = {
-                position for position, record in parts and message.differing if _is_to_fetch(batch, position, record)
+                ordinal for ordinal, record in parts and message.differing if _is_to_fetch(batch, ordinal, record)
             }
             if to_fetch or request.to_fetch:
                 self._fetch_collections(request, link, message, to_fetch)
@@ -359,7 +359,7 @@ class ReadQuorum:
 
     def _receive_records(self, request: ReadRequest, link: Link, message: ReadReply) -> None:
         """Counts a node's reply whose records need no fetch. Records that differ from this node's are kept, to be merged when
-        their read has enough answers. The positions in `message` refer to the whole batch.
+        their read has enough answers. The ordinals in `message` refer to the whole batch.
 
         A read that the node has refused goes to other nodes. If the reason is that the two nodes' topologies differ, the read
         is instead repeated once both have the newer topology.
@@ -373,16 +373,16 @@ class ReadQuorum:
             if messages.BEHIND in reasons:  # it gets the topology, and then the request again
                 self._peers.ask(peer, request, self._frame(request))
                 return
-        if message.positions or not message.refused:
-            fresh = request.count_answer(self._peers, message.positions)
+        if message.ordinals or not message.refused:
+            fresh = request.count_answer(self._peers, message.ordinals)
             if message.differing or request.is_fallback:
                 differing = dict(message.differing)
                 if request.is_fallback:
                     answered = fresh
                     fresh = self._copies(batch, fresh, differing)
                     self._note_no_copy(batch, peer, sorted({*answered}.difference(fresh)))
-                for position in differing.keys() & fresh:
-                    batch.differing.setdefault(position, []).append(differing[position])
+                for ordinal in differing.keys() & fresh:
+                    batch.differing.setdefault(ordinal, []).append(differing[ordinal])
             self._count(batch, fresh, peer)
             if batch.without_copy:
                 self._count_beside_owner(batch, fresh)
@@ -396,59 +396,59 @@ class ReadQuorum:
         if message.refused or request.is_fallback:
             self.ask_more(batch)
 
-    def _copies(self, batch: ReadBatch, positions: Sequence[int], differing: dict[int, bytes]) -> list[int]:
-        """Returns those of the positions for which an answering fallback node has a copy of the key. It also adds them to
+    def _copies(self, batch: ReadBatch, ordinals: Sequence[int], differing: dict[int, bytes]) -> list[int]:
+        """Returns those of the ordinals for which an answering fallback node has a copy of the key. It also adds them to
         `batch.by_fallback`, the set of reads for which a fallback node's answer counts (R2).
 
-        `differing` has, by position, the fallback node's records that differ from this node's records.
+        `differing` has, by ordinal, the fallback node's records that differ from this node's records.
         """
         records = batch.records
-        copies = [i for i in positions if _is_copy(differing.get(i, records[i]), records[i])]
+        copies = [i for i in ordinals if _is_copy(differing.get(i, records[i]), records[i])]
         batch.by_fallback = batch.by_fallback.union(copies)
         return copies
 
-    def _note_no_copy(self, batch: ReadBatch, node: NodeId, positions: Sequence[int]) -> None:
-        """Notes that the fallback node `node` has no copy of the keys at these positions. Such an answer tells nothing about
+    def _note_no_copy(self, batch: ReadBatch, node: NodeId, ordinals: Sequence[int]) -> None:
+        """Notes that the fallback node `node` has no copy of the keys at these ordinals. Such an answer tells nothing about
         a key, so it counts towards the quorum only once an owner has answered too (R2).
         """
         batch.without_copy = batch.without_copy or {}
-        for position in positions:
-            batch.without_copy.setdefault(position, []).append(node)
-        self._count_beside_owner(batch, positions)
+        for ordinal in ordinals:
+            batch.without_copy.setdefault(ordinal, []).append(node)
+        self._count_beside_owner(batch, ordinals)
 
-    def _count_beside_owner(self, batch: ReadBatch, positions: Sequence[int]) -> None:
-        """Counts the earlier answers of fallback nodes that have no copy of the key, for the reads at these positions. Such
+    def _count_beside_owner(self, batch: ReadBatch, ordinals: Sequence[int]) -> None:
+        """Counts the earlier answers of fallback nodes that have no copy of the key, for the reads at these ordinals. Such
         answers count only together with an owner's answer, so reads that no owner has answered yet are skipped (R2).
         """
         tally = batch.tally
         by_node: dict[NodeId, list[int]] = {}
-        for position in filter(tally.is_open, positions):
-            if not tally.answered(position).isdisjoint(batch.sets[position].serving):
-                for node in batch.lacking_copy(position):
-                    by_node.setdefault(node, []).append(position)
+        for ordinal in filter(tally.is_open, ordinals):
+            if not tally.answered(ordinal).isdisjoint(batch.sets[ordinal].serving):
+                for node in batch.lacking_copy(ordinal):
+                    by_node.setdefault(node, []).append(ordinal)
         for node, some in by_node.items():
             batch.by_fallback = batch.by_fallback.union(some)
             self._count(batch, some, node)
 
-    def _fetch_collections(self, request: ReadRequest, link: Link, message: ReadReply, positions: set[int]) -> None:
-        """Begins to fetch the large values at `positions` from the peer, and counts the rest of its reply now (V4)."""
-        request.to_fetch |= positions
-        answered = message.positions or (() if message.refused else request.positions)
-        others = [position for position in answered if position not in positions]
+    def _fetch_collections(self, request: ReadRequest, link: Link, message: ReadReply, ordinals: set[int]) -> None:
+        """Begins to fetch the large values at `ordinals` from the peer, and counts the rest of its reply now (V4)."""
+        request.to_fetch |= ordinals
+        answered = message.ordinals or (() if message.refused else request.ordinals)
+        others = [ordinal for ordinal in answered if ordinal not in ordinals]
         if others or message.refused:
-            differing = [pair for pair in message.differing if pair[0] not in positions]
+            differing = [pair for pair in message.differing if pair[0] not in ordinals]
             self._receive_records(request, link, ReadReply(message.id, others, differing, message.refused))
         if request.to_fetch.issuperset(request.unanswered):  # else the peer still loads some keys (B4)
             self._peers.answered(link.peer, request.id)  # the pages may take long, and the peer is not late
         batch = request.batch
-        for position, reply in message.differing:
-            if position in positions and self._waits_for(batch, position, reply):
+        for ordinal, reply in message.differing:
+            if ordinal in ordinals and self._waits_for(batch, ordinal, reply):
                 batch.fetching = batch.fetching or {}
-                batch.fetching[position, link.peer] = reply
-                self._fetch(request, link, position, reply, batch.records[position])
+                batch.fetching[ordinal, link.peer] = reply
+                self._fetch(request, link, ordinal, reply, batch.records[ordinal])
 
-    def _waits_for(self, batch: ReadBatch, position: int, reply: bytes) -> bool:
-        """Returns whether any reader at this position still waits for a large collection to be fetched. `reply` is a peer's
+    def _waits_for(self, batch: ReadBatch, ordinal: int, reply: bytes) -> bool:
+        """Returns whether any reader at this ordinal still waits for a large collection to be fetched. `reply` is a peer's
         stub or excerpt of the collection.
 
         Before it decides, it may redirect to an owner the readers whose commands can run there (at_owner.py). It does so if
@@ -456,43 +456,43 @@ class ReadQuorum:
         shows more changes than this node has. Without that last condition, two owners that copy from each other could send
         their readers back and forth.
         """
-        if not batch.tally.is_open(position):
+        if not batch.tally.is_open(ordinal):
             return False
         goes_away = not batch.owned or (
-            self._catch_up.is_copying(batch.row_keys[position])
-            and _changes_in(reply) > _changes_in(batch.records[position])
+            self._catch_up.is_copying(batch.row_keys[ordinal])
+            and _changes_in(reply) > _changes_in(batch.records[ordinal])
         )
-        if not (goes_away and self._at_owner.take_over(batch, position)):
+        if not (goes_away and self._at_owner.take_over(batch, ordinal)):
             return True
         if not batch.tally.open:
             self.sent.pop(batch.id, None)
         return False
 
     def _long_fetches(self, batch: ReadBatch) -> set[int]:
-        """Returns the positions whose readers need all members of a collection that is being fetched. The caller does not
+        """Returns the ordinals whose readers need all members of a collection that is being fetched. The caller does not
         fail these reads at the deadline.
 
         It also tells these readers that their read takes long, so that later operations on the key need not wait for it.
         """
-        positions = set()
-        for (position, _), reply in list((batch.fetching or {}).items()):
-            if self._waits_for(batch, position, reply) and batch.level and batch.sinks[position].need() == MEMBERS:
-                batch.sinks[position].reads_at_length(batch.indexes[position])
-                positions.add(position)
-        return positions
+        ordinals = set()
+        for (ordinal, _), reply in list((batch.fetching or {}).items()):
+            if self._waits_for(batch, ordinal, reply) and batch.level and batch.sinks[ordinal].need() == MEMBERS:
+                batch.sinks[ordinal].reads_at_length(batch.indexes[ordinal])
+                ordinals.add(ordinal)
+        return ordinals
 
     def _fetch(
-        self, request: ReadRequest, link: Link, position: int, reply: bytes, known: bytes, tries: int = FETCHES_MAX
+        self, request: ReadRequest, link: Link, ordinal: int, reply: bytes, known: bytes, tries: int = FETCHES_MAX
     ) -> None:
         """Fetches from the peer what this node lacks of a large value, and then calls `_fetched`.
 
         `reply` is the stub or excerpt that the peer has answered with, and `known` is the state that this node has.
         """
-        then = partial(self._fetched, request, link, position, reply, tries - 1)
+        then = partial(self._fetched, request, link, ordinal, reply, tries - 1)
         batch = request.batch
-        slot = batch.slots[position]
-        row_key = batch.row_keys[position]
-        if batch.owned and position not in batch.raw and collection_sync.lacks_only_drops(known, reply):
+        slot = batch.slots[ordinal]
+        row_key = batch.row_keys[ordinal]
+        if batch.owned and ordinal not in batch.raw and collection_sync.lacks_only_drops(known, reply):
             then(known)
         elif batch.owned:  # if this takes many pages, an excerpt has to do
             self._catch_up.bring(link.peer, slot, row_key, then, peer_waits=is_excerpt(reply))
@@ -501,9 +501,9 @@ class ReadQuorum:
             self._catch_up.fetch(link.peer, slot, row_key, known, then)
 
     def _fetched(
-        self, request: ReadRequest, link: Link, position: int, reply: bytes, tries: int, record: bytes | None
+        self, request: ReadRequest, link: Link, ordinal: int, reply: bytes, tries: int, record: bytes | None
     ) -> None:
-        """Counts a fetched large value, `record`, as the peer's answer to the read at this position. `record` is None if the
+        """Counts a fetched large value, `record`, as the peer's answer to the read at this ordinal. `record` is None if the
         fetch has failed.
 
         `reply` is the stub or excerpt with which the peer answered first. `record` may lack changes that a stub shows,
@@ -518,33 +518,33 @@ class ReadQuorum:
             except PageUnreadable:
                 record = None
         elif record is not None and tries and not collection_sync.has_all(record, reply):
-            self._fetch(request, link, position, reply, record, tries)
+            self._fetch(request, link, ordinal, reply, record, tries)
             return
-        (request.batch.fetching or {}).pop((position, link.peer), None)
+        (request.batch.fetching or {}).pop((ordinal, link.peer), None)
         if record is None:
-            self._receive_records(request, link, ReadReply(request.id, [], [], [(position, messages.DAMAGED)]))
+            self._receive_records(request, link, ReadReply(request.id, [], [], [(ordinal, messages.DAMAGED)]))
         else:
-            self._receive_records(request, link, ReadReply(request.id, [position], [(position, record)], []))
+            self._receive_records(request, link, ReadReply(request.id, [ordinal], [(ordinal, record)], []))
 
-    def _on_new_machine(self, batch: ReadBatch, positions: Sequence[int], node: NodeId) -> list[int]:
-        """Returns those of the positions for which the answer of `node` may count. It may not count if another node on the
+    def _on_new_machine(self, batch: ReadBatch, ordinals: Sequence[int], node: NodeId) -> list[int]:
+        """Returns those of the ordinals for which the answer of `node` may count. It may not count if another node on the
         same machine has already counted for that read, because a quorum has to span different machines (R2).
         """
         new: list[int] = []
-        for replicas, some in batch.by_set(positions):
+        for replicas, some in batch.by_set(ordinals):
             domain = self._fallbacks.failure_domain(replicas)
             new += [i for i in some if domain(node) not in map(domain, batch.tally.answered(i))]
         return sorted(new)
 
-    def _count(self, batch: ReadBatch, positions: Sequence[int], peer: NodeId = b"") -> None:
+    def _count(self, batch: ReadBatch, ordinals: Sequence[int], peer: NodeId = b"") -> None:
         """Counts the answer of `peer`, by default this node, and answers the reads that now have enough answers.
 
         Reads whose copies differ go to read repair.
         """
         # hot path
         if batch.by_fallback:
-            positions = self._on_new_machine(batch, positions, peer or self._peers.me)
-        reached = batch.tally.add(peer or self._peers.me, positions)
+            ordinals = self._on_new_machine(batch, ordinals, peer or self._peers.me)
+        reached = batch.tally.add(peer or self._peers.me, ordinals)
         if not reached:
             return
         if not batch.tally.open:
@@ -566,12 +566,12 @@ class ReadQuorum:
             else:
                 sinks[i].found(indexes[i], records[i])
 
-    def fail(self, batch: ReadBatch, position: int) -> None:
-        """Fails the read at this position with ReadNotAnswered, unless it has ended already."""
+    def fail(self, batch: ReadBatch, ordinal: int) -> None:
+        """Fails the read at this ordinal with ReadNotAnswered, unless it has ended already."""
         tally = batch.tally
-        if tally.close(position):
-            error = ReadNotAnswered(needed=tally.need, acknowledged=tally.acknowledged(position))
-            batch.sinks[position].failed(batch.indexes[position], error)
+        if tally.close(ordinal):
+            error = ReadNotAnswered(needed=tally.need, acknowledged=tally.acknowledged(ordinal))
+            batch.sinks[ordinal].failed(batch.indexes[ordinal], error)
 
     def _check(self, batch: ReadBatch) -> float:
         """Asks one more owner if answers are slow, and fails the reads past their deadline. Returns the time of the next
@@ -593,9 +593,9 @@ class ReadQuorum:
         else:
             if not long:
                 self.sent.pop(batch.id, None)
-            for position in batch.tally.unreached():
-                if position not in long:
-                    self.fail(batch, position)
+            for ordinal in batch.tally.unreached():
+                if ordinal not in long:
+                    self.fail(batch, ordinal)
         return self._now.now_ms + hedge_ms
 
     def _least_delay_ms(self, batch: ReadBatch) -> float:
@@ -624,26 +624,26 @@ def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, 
     if not tally.open:
         return ()
     if tally.is_uniform and not (batch.asked or batch.is_mixed):  # so that no single read has to be looked at
-        return [(batch.replicas, (), tally.acknowledged(0) + own, tally.positions)]
-    asked: dict[int, list[NodeId]] = {position: [] for position in tally.unreached()}
-    for node, positions in batch.asked:
-        for position in asked.keys() & positions:
-            asked[position].append(node)
-    awaited = Counter(position for request in batch.pending for position in request.unanswered)
+        return [(batch.replicas, (), tally.acknowledged(0) + own, tally.ordinals)]
+    asked: dict[int, list[NodeId]] = {ordinal: [] for ordinal in tally.unreached()}
+    for node, ordinals in batch.asked:
+        for ordinal in asked.keys() & ordinals:
+            asked[ordinal].append(node)
+    awaited = Counter(ordinal for request in batch.pending for ordinal in request.unanswered)
     if batch.without_copy:  # these answers will count with that of an owner
-        for position in {at for request in batch.pending if not request.is_fallback for at in request.unanswered}:
-            awaited[position] += len({*batch.lacking_copy(position)} - tally.answered(position))
+        for ordinal in {at for request in batch.pending if not request.is_fallback for at in request.unanswered}:
+            awaited[ordinal] += len({*batch.lacking_copy(ordinal)} - tally.answered(ordinal))
     groups: dict[object, tuple[Replicas, Sequence[NodeId], int, list[int]]] = {}
-    for position, nodes in asked.items():
-        replicas = batch.sets[position]
-        answers = tally.acknowledged(position) + awaited[position] + own
-        groups.setdefault((id(replicas), answers, *nodes), (replicas, nodes, answers, []))[3].append(position)
+    for ordinal, nodes in asked.items():
+        replicas = batch.sets[ordinal]
+        answers = tally.acknowledged(ordinal) + awaited[ordinal] + own
+        groups.setdefault((id(replicas), answers, *nodes), (replicas, nodes, answers, []))[3].append(ordinal)
     return groups.values()
 
 
-def _is_to_fetch(batch: ReadBatch, position: int, record: bytes) -> bool:
+def _is_to_fetch(batch: ReadBatch, ordinal: int, record: bytes) -> bool:
     """Returns whether this node has to fetch more of a large value before an owner's answer, `record`, counts for the read at
-    index `position`.
+    index `ordinal`.
 
     It always has to if the answer is a *stub*, which has no data. An *excerpt*, which has only the requested members of a
     collection, is usually enough. The exception is a read by an owner that is about to change those members. That owner also
@@ -651,7 +651,7 @@ def _is_to_fetch(batch: ReadBatch, position: int, record: bytes) -> bool:
     """
     if is_excerpt(record):
         try:
-            return batch.owned and position in batch.raw and not lacks_only_sums(batch.records[position], record)
+            return batch.owned and ordinal in batch.raw and not lacks_only_sums(batch.records[ordinal], record)
         except PageUnreadable:
             return True
     return is_stub(record)

@@ -289,12 +289,12 @@ class ReadCoordinator:
                 elif batch.state is OPEN or batch.tally.close(i):
                     self._read_again(batch, i)
 
-    def _read_again(self, batch: ReadBatch, position: int) -> None:
+    def _read_again(self, batch: ReadBatch, ordinal: int) -> None:
         assert batch.level is not None
-        key = key_of(batch.row_keys[position])
-        sink = batch.sinks[position]
-        index = batch.indexes[position]
-        self.get(key, batch.level, sink, index, batch.bucket, ordered=False, raw=position in batch.raw)
+        key = key_of(batch.row_keys[ordinal])
+        sink = batch.sinks[ordinal]
+        index = batch.indexes[ordinal]
+        self.get(key, batch.level, sink, index, batch.bucket, ordered=False, raw=ordinal in batch.raw)
 
     def _is_concerned(self, batch: ReadBatch, change: TopologyChange) -> bool:
         return change.moved or bool(batch.row_keys and batch.row_keys[0][:BUCKET_BYTES] in change.ended)

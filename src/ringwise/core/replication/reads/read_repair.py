@@ -45,7 +45,7 @@ REPAIRED_MAX = 10_000
 REMOTE_COLLECTIONS_MAX = 16
 REMOTE_BYTES_MAX = 64 * 1024 * 1024  # memory for all remote collections but the last
 
-ReadAgain: TypeAlias = Callable[[ReadBatch, int], None]  # gets a position whose reader has no answer
+ReadAgain: TypeAlias = Callable[[ReadBatch, int], None]  # gets an ordinal whose reader has no answer
 
 
 class MergedRecord(NamedTuple):
@@ -67,7 +67,7 @@ class ReadRepair:
     """Merges the records of a read whose owners differ, answers the reader, and has the merged record sent to the owners (the
     *repair*).
 
-    A read is identified by its *position*, its index in its batch of reads. `others` are the records that other nodes have
+    A read is identified by its *ordinal*, its index in its batch of reads. `others` are the records that other nodes have
     sent for the read. An *update* is a read-modify-write, such as INCR, which runs under a lease on its key. Large
     collections are stored in *pages*, which a merge may have to load from the disk.
     """
@@ -99,80 +99,78 @@ class ReadRepair:
         """
         return not self._merging
 
-    def answer(self, batch: ReadBatch, position: int) -> None:
+    def answer(self, batch: ReadBatch, ordinal: int) -> None:
         """Merges the records that a read has collected, answers its reader, and queues the repair of the owners."""
-        others = batch.differing.get(position, [])
+        others = batch.differing.get(ordinal, [])
         agree = not batch.owned and len(others) == batch.need == others.count(others[0])
         is_synced = batch.level is not None and batch.level.synced
         is_small = agree and batch.is_healthy and others[0] and others[0][FORM_AT] < ROWS
         if is_small and (is_synced or not is_linearizable(others[0])):  # as most reads without a copy here
-            batch.sinks[position].found(batch.indexes[position], others[0])
+            batch.sinks[ordinal].found(batch.indexes[ordinal], others[0])
             return
-        record = batch.records[position]
+        record = batch.records[ordinal]
         has_old_format = is_synced and any(map(needs_conversion, (record, *others)))
         if has_old_format and not any(map(has_linearizable_flag, (record, *others))):
-            self._answer_unconverted(batch, position, others)
+            self._answer_unconverted(batch, ordinal, others)
             return
         if batch.without_copy and others and not batch.owned:
-            agree = len(others) == _copies_read(batch, position) == others.count(others[0])
-        if not (batch.owned or batch.is_fallback or _confirms(batch, position, others)):
+            agree = len(others) == _copies_read(batch, ordinal) == others.count(others[0])
+        if not (batch.owned or batch.is_fallback or _confirms(batch, ordinal, others)):
             record = b""
         merge = versions.copy_merge if batch.level is None else versions.merge  # S4: the record of this node was lost
         try:
             record = without_waiting(reduce, merge, others, record)
         except PageCold:
             others = others.copy()  # later answers do not count
-            self._merge_later(batch, position, merge, record, others)
+            self._merge_later(batch, ordinal, merge, record, others)
         except PageUnreadable as fault:
-            batch.sinks[position].failed(batch.indexes[position], fault.failure)
+            batch.sinks[ordinal].failed(batch.indexes[ordinal], fault.failure)
         else:
-            self._answer_with(batch, position, record, others, agree)
+            self._answer_with(batch, ordinal, record, others, agree)
 
-    def _answer_unconverted(self, batch: ReadBatch, position: int, others: list[bytes]) -> None:
+    def _answer_unconverted(self, batch: ReadBatch, ordinal: int, others: list[bytes]) -> None:
         """Answers a linearizable read of a key whose records still have the Paxos format of release 0.4.0. The reader gets
         the merge of those records (V10).
 
         No repair is sent, because only an operation that the owners agree on by consensus may convert a record to the present
         format.
         """
-        sink = batch.sinks[position]
-        index = batch.indexes[position]
-        answers = [*others, *[batch.records[position]] * (batch.tally.acknowledged(position) - len(others))]
+        sink = batch.sinks[ordinal]
+        index = batch.indexes[ordinal]
+        answers = [*others, *[batch.records[ordinal]] * (batch.tally.acknowledged(ordinal) - len(others))]
         try:
-            record = merge_unconverted(answers, len(batch.sets[position].owners))
+            record = merge_unconverted(answers, len(batch.sets[ordinal].owners))
         except PageUnreadable as fault:
             sink.failed(index, fault.failure)
         else:
             sink.found(index, record)
 
     def _merge_later(
-        self, batch: ReadBatch, position: int, merge: Callable[[bytes, bytes], bytes], own: bytes, others: list[bytes]
+        self, batch: ReadBatch, ordinal: int, merge: Callable[[bytes, bytes], bytes], own: bytes, others: list[bytes]
     ) -> None:
         """Merges this node's record `own` with `others` outside the event loop, because the merge needs pages from the disk.
         It then answers the read.
 
         If this node is an owner, it first merges the records that may take long into its stored record, one at a time (V4).
         """
-        slot = batch.slots[position]
-        row_key = batch.row_keys[position]
+        slot = batch.slots[ordinal]
+        row_key = batch.row_keys[ordinal]
         long = [each for each in others if batch.owned and self._catch_up.is_long_join(row_key, own, each)]
         if not long:
-            self._merge_in_worker(batch, position, partial(reduce, merge, others, own), others)
+            self._merge_in_worker(batch, ordinal, partial(reduce, merge, others, own), others)
             return
 
         def joined(state: bytes | None) -> None:
             self._merging -= 1
             if state is None:
-                batch.sinks[position].failed(batch.indexes[position], ReadNotAnswered(batch.need, batch.need - 1))
+                batch.sinks[ordinal].failed(batch.indexes[ordinal], ReadNotAnswered(batch.need, batch.need - 1))
             else:
-                self._merge_later(batch, position, merge, state, others)
+                self._merge_later(batch, ordinal, merge, state, others)
 
         self._merging += 1
         self._catch_up.join(slot, row_key, long[0], joined)
 
-    def _merge_in_worker(
-        self, batch: ReadBatch, position: int, merge: Callable[[], bytes], others: list[bytes]
-    ) -> None:
+    def _merge_in_worker(self, batch: ReadBatch, ordinal: int, merge: Callable[[], bytes], others: list[bytes]) -> None:
         """Runs `merge` in a worker thread, and answers the read with the merged record.
 
         The merge would block the event loop, because it may have to load pages from the disk for each change that this node
@@ -183,79 +181,79 @@ class ReadRepair:
         def merged(fault: PageUnreadable | None) -> None:
             self._merging -= 1
             if fault is None:
-                self._answer_with(batch, position, results[0], others, agree=False)
+                self._answer_with(batch, ordinal, results[0], others, agree=False)
             else:
-                batch.sinks[position].failed(batch.indexes[position], fault.failure)
+                batch.sinks[ordinal].failed(batch.indexes[ordinal], fault.failure)
 
         self._merging += 1
         self._loader.read_pages(lambda: results.append(merge()), merged)
 
-    def _answer_with(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes], agree: bool) -> None:
+    def _answer_with(self, batch: ReadBatch, ordinal: int, record: bytes, others: list[bytes], agree: bool) -> None:
         """Answers a read with its merged `record`, and queues a repair if the owners need one (R3).
 
         At the consistency levels `strong` and `all`, the answer waits for the repair. If the key turns out to be
         linearizable, it is read again by consensus. `agree` is true if this node has no copy and all owners that answered
         have sent the same record. No repair is usually needed then.
         """
-        slot = batch.slots[position]
-        row_key = batch.row_keys[position]
-        sink = batch.sinks[position]
-        index = batch.indexes[position]
+        slot = batch.slots[ordinal]
+        row_key = batch.row_keys[ordinal]
+        sink = batch.sinks[ordinal]
+        index = batch.indexes[ordinal]
         if batch.level is None:
             record = conversion.without_failed_state(record, others, len(batch.replicas.owners))
         is_synced = batch.level is not None and batch.level.synced
         # A merge hides a tentative state, which may still fail.
-        is_flagged = is_linearizable(record) or (position in batch.raw and any(map(needs_conversion, others)))
+        is_flagged = is_linearizable(record) or (ordinal in batch.raw and any(map(needs_conversion, others)))
         if is_flagged and not (batch.level is None or is_synced):  # V10
             sink.found_linearizable(index)
-            if position not in batch.raw:
-                about = None if (some := batch.names(position)) is None else lambda: some
+            if ordinal not in batch.raw:
+                about = None if (some := batch.names(ordinal)) is None else lambda: some
                 self._linearizable.read(key_of(row_key), sink, index, batch.bucket, about, ordered=False)
                 return
         is_cached = batch.bucket is not None and batch.bucket.rules.evicts
-        if is_cached and (lack := self._may_have_evicted(batch, position, record, others)):
+        if is_cached and (lack := self._may_have_evicted(batch, ordinal, record, others)):
             copies = len(batch.replicas.owners)
-            have = _copies_read(batch, position) - lack
-            if 2 * have < copies and position not in batch.raw and not is_flagged:
-                self._show(batch, position, record)  # S7: a repair could make an outdated copy that of a majority.
+            have = _copies_read(batch, ordinal) - lack
+            if 2 * have < copies and ordinal not in batch.raw and not is_flagged:
+                self._show(batch, ordinal, record)  # S7: a repair could make an outdated copy that of a majority.
                 return
             # An update keeps the record only if half of the owners in this data centre have shown it. A linearizable flag
             # would keep an old value for good, so then one owner without the record is enough to drop it.
             near = sum(owner not in self._topology.distant for owner in batch.replicas.owners)
-            if position in batch.raw and batch.owned and (is_synced or 2 * have < near):
+            if ordinal in batch.raw and batch.owned and (is_synced or 2 * have < near):
                 sink.few_owners_have(index)
-        names = batch.names(position)
+        names = batch.names(ordinal)
         if not (batch.owned or is_flagged) and names is None:
             self._keep(row_key, record)
         moves = batch.repair and batch.replicas.partner is not None and record
         if (agree and others[0] == record and not moves) or not (others or record):
             sink.found(index, record)  # the owners agree, and at most this node has no copy
         elif batch.repair:
-            answer = _AnswerWhenStored(sink, index, partial(self._show_stored, batch, position, record, others.copy()))
+            answer = _AnswerWhenStored(sink, index, partial(self._show_stored, batch, ordinal, record, others.copy()))
             scope = batch.replicas.scope
             self._turn.asked |= turn_end.READ_REPAIRS
             self.merged.append(
                 MergedRecord(slot, row_key, record, batch.need, answer, index, names, scope, synced=is_synced)
             )
         else:
-            if position in batch.raw:  # an update asks
+            if ordinal in batch.raw:  # an update asks
                 sink.owners_differ(index)
-            self._show(batch, position, record)
-            if self._is_due(batch, position, record) and self._topology.formed and not self._store.failed:
+            self._show(batch, ordinal, record)
+            if self._is_due(batch, ordinal, record) and self._topology.formed and not self._store.failed:
                 self._turn.asked |= turn_end.READ_REPAIRS
                 self.merged.append(MergedRecord(slot, row_key, record, 1, NULL_SINK, 0, names, batch.replicas.scope))
 
-    def _may_have_evicted(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes]) -> int:
+    def _may_have_evicted(self, batch: ReadBatch, ordinal: int, record: bytes, others: list[bytes]) -> int:
         """Returns how many owners have answered a read without the cached key, and may have evicted a later write than the
         merged `record` (S7).
         """
         have = len(others) - others.count(b"")
-        lack = len(others) - have if batch.records[position] else _copies_read(batch, position) - have
+        lack = len(others) - have if batch.records[ordinal] else _copies_read(batch, ordinal) - have
         is_under_way = wall_of(versions.max_stamp(record)) >= self._now.wall_ms - 2 * self._config.request_timeout_ms
-        is_doubtful = not is_under_way and self._shared.eviction_marks.may_be_remnant(batch.row_keys[position], record)
+        is_doubtful = not is_under_way and self._shared.eviction_marks.may_be_remnant(batch.row_keys[ordinal], record)
         return lack if is_doubtful else 0
 
-    def _show_stored(self, batch: ReadBatch, position: int, record: bytes, others: list[bytes]) -> None:
+    def _show_stored(self, batch: ReadBatch, ordinal: int, record: bytes, others: list[bytes]) -> None:
         """Answers a read after its repair: enough owners have now stored the merged `record`.
 
         The answer is normally `record`. The exception is a record whose newest value was written some time ago, and was still
@@ -264,17 +262,17 @@ class ReadRepair:
         """
         level = batch.level
         bucket = batch.bucket
-        sink = batch.sinks[position]
-        index = batch.indexes[position]
-        copies = [*others, *[batch.records[position]] * (len(others) < batch.need)]
-        is_ordinary = position not in batch.raw and not is_linearizable(record)
+        sink = batch.sinks[ordinal]
+        index = batch.indexes[ordinal]
+        copies = [*others, *[batch.records[ordinal]] * (len(others) < batch.need)]
+        is_ordinary = ordinal not in batch.raw and not is_linearizable(record)
         if not (level and bucket and is_ordinary and not level.synced and self._has_old_news(record, copies)):
             sink.found(index, record)
             return
 
         def show(latest: bytes) -> None:
             if is_outline(latest) or is_linearizable(latest):
-                self._read_again(batch, position)
+                self._read_again(batch, ordinal)
             else:
                 sink.found(index, latest)
 
@@ -282,7 +280,7 @@ class ReadRepair:
             sink.failed(index, ReadNotAnswered(batch.need, 0) if error.code == UnknownOutcome.code else error)
 
         sink.reads_at_length(index)  # B1: or a forwarded step would wait for this read
-        self._linearizable.run(key_of(batch.row_keys[position]), Step(READ_LATEST), level, Then(show, fail), 0, bucket)
+        self._linearizable.run(key_of(batch.row_keys[ordinal]), Step(READ_LATEST), level, Then(show, fail), 0, bucket)
 
     def _has_old_news(self, record: bytes, copies: list[bytes]) -> bool:
         """Returns whether the newest value in the merged `record` is old, and is nevertheless missing in one of the owners'
@@ -296,7 +294,7 @@ class ReadRepair:
             return False
         return any(not each or (is_state(each) and not versions.seen_dots(each).has(*value.dot)) for each in copies)
 
-    def _show(self, batch: ReadBatch, position: int, record: bytes) -> None:
+    def _show(self, batch: ReadBatch, ordinal: int, record: bytes) -> None:
         """Gives the record to the reader. If this process has stood still during the read, it repeats the read instead,
         because an update may have overwritten the record's value meanwhile without having seen it (R11).
 
@@ -304,12 +302,12 @@ class ReadRepair:
         large collection is not repeated either, because only the value of a plain SET can be overwritten unseen.
         """
         was_paused = self._now.was_paused_since(batch.started_ms, self._config.update_lag_ms / 2)
-        if was_paused and batch.level and position not in batch.raw and not (is_excerpt(record) or as_indexed(record)):
-            self._read_again(batch, position)
+        if was_paused and batch.level and ordinal not in batch.raw and not (is_excerpt(record) or as_indexed(record)):
+            self._read_again(batch, ordinal)
         else:
-            batch.sinks[position].found(batch.indexes[position], record)
+            batch.sinks[ordinal].found(batch.indexes[ordinal], record)
 
-    def _is_due(self, batch: ReadBatch, position: int, record: bytes) -> bool:
+    def _is_due(self, batch: ReadBatch, ordinal: int, record: bytes) -> bool:
         """Returns whether a read that does not wait for its repair, as at the levels `one` and `quorum`, should send a repair
         now.
 
@@ -317,14 +315,14 @@ class ReadRepair:
         collection. A large value is repaired only by an owner that lacked part of it, and at most once in REPAIR_MS. For a
         large value, a result of True starts that interval.
         """
-        had_record = batch.owned and batch.records[position]
-        if had_record and self._store.find(batch.slots[position], batch.row_keys[position]) == b"":
+        had_record = batch.owned and batch.records[ordinal]
+        if had_record and self._store.find(batch.slots[ordinal], batch.row_keys[ordinal]) == b"":
             return False  # S7: it has evicted its record during the read, maybe after a later write
         if type(record) is bytes:
             return not is_excerpt(record)
-        if not batch.owned or record == batch.records[position]:
+        if not batch.owned or record == batch.records[ordinal]:
             return False
-        row_key = batch.row_keys[position]
+        row_key = batch.row_keys[ordinal]
         now_ms = self._now.now_ms
         if now_ms < self._next_repair_ms.get(row_key, 0.0):
             return False
@@ -349,25 +347,25 @@ class ReadRepair:
             del kept[next(iter(kept))]
 
 
-def _copies_read(batch: ReadBatch, position: int) -> int:
-    """Returns how many nodes have answered the read at index `position` in `batch`, and have counted towards its quorum.
+def _copies_read(batch: ReadBatch, ordinal: int) -> int:
+    """Returns how many nodes have answered the read at index `ordinal` in `batch`, and have counted towards its quorum.
 
     A fallback node, which stands in for an owner that is down, is left out if it has no copy of the key (R2).
     """
-    count = batch.tally.acknowledged(position)
+    count = batch.tally.acknowledged(ordinal)
     if batch.without_copy:
-        count -= len(batch.tally.answered(position).intersection(batch.lacking_copy(position)))
+        count -= len(batch.tally.answered(ordinal).intersection(batch.lacking_copy(ordinal)))
     return count
 
 
-def _confirms(batch: ReadBatch, position: int, others: list[bytes]) -> bool:
+def _confirms(batch: ReadBatch, ordinal: int, others: list[bytes]) -> bool:
     """Returns whether this node's cached copy of a collection, whose key it does not own, may be merged with the answers to a
     read.
 
     `others` has the answers that differ from the cached copy. The copy may be merged if some owner has an equal copy, or has
     sent only the changes on top of that copy. Otherwise the cached copy is out of date.
     """
-    return _copies_read(batch, position) > len(others) or any(map(deltas.is_delta, others))
+    return _copies_read(batch, ordinal) > len(others) or any(map(deltas.is_delta, others))
 
 
 @dataclass(eq=False, slots=True)

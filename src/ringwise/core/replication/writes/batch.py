@@ -83,7 +83,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     """Writes with the same bucket and consistency level, which are logged, sent and counted together.
 
     They all begin in one iteration of the event loop. Each write has a *row* in `rows`, which holds its key and its new
-    record. The index of that row is the write's *position*. A *row key* is a key with its bucket's prefix. A *dot* is the id
+    record. The index of that row is the write's *ordinal*. A *row key* is a key with its bucket's prefix. A *dot* is the id
     of a version: an actor, which is one of its writer's ids, and a counter. The actors that this node has used since its last
     start begin with `actor_prefix`.
     """
@@ -100,25 +100,25 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     sent: tuple[Sequence[bytes], Sequence[bytes]] = LATER  # the columns of bases and records, as they are sent
     # Each entry has a set of owners, a fallback node that was asked for it, and the owner whose place that node takes.
     fallbacks: tuple[tuple[Replicas, NodeId, NodeId], ...] = ()
-    joined: frozenset[int] = frozenset()  # positions that must travel in one frame with the position before (R12)
+    joined: frozenset[int] = frozenset()  # ordinals that must travel in one frame with the ordinal before (R12)
     stored_at: NodeId = b""  # an owner that has acknowledged all rows already (R12)
     are_others_spare: bool = False  # the syncs of `stored_at` and of this node are enough, and no others count (R7)
     apart: int = _NO_CODE  # the code of the batch that `open_apart` has made of it
     lacks_owner: bool = False  # An owner whose answer would count seems to be down, or has missed a write.
-    sent_again: frozenset[int] = frozenset()  # positions that were copied into batches for new owners (T4)
+    sent_again: frozenset[int] = frozenset()  # ordinals that were copied into batches for new owners (T4)
     greater_stamps: dict[int, int] = field(
         default_factory=dict
-    )  # by position: a stamp at an owner that hides the SET (V5)
-    # The hidden SETs that an update may have read: the position, and whether a majority may have had the greater stamp first.
+    )  # by ordinal: a stamp at an owner that hides the SET (V5)
+    # The hidden SETs that an update may have read: the ordinal, and whether a majority may have had the greater stamp first.
     contested: tuple[tuple[int, bool], ...] = ()
-    # An *objection* is an acknowledgement that reports a greater stamp. These do not count yet; each has the hidden positions.
+    # An *objection* is an acknowledgement that reports a greater stamp. These do not count yet; each has the hidden ordinals.
     objections: tuple[tuple[WriteRequest, WriteReply, list[int]], ...] = ()
     behind_pending: frozenset[int] = frozenset()  # These SETs have met the changes of a transaction (R21).
     # Set when the batch is sent:
     counter: AnswerCounter = LATER
     chunk: bytes = LATER
     place: NodeId = LATER  # the replica that this node is, or whose place it takes
-    # The writes in the first `_indexed_rows` rows, with their positions.
+    # The writes in the first `_indexed_rows` rows, with their ordinals.
     _writes: dict[WriteId, tuple[int, IssuedWrite]] = field(default_factory=dict)
     _indexed_rows: int = 0
 
@@ -150,16 +150,16 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         self.is_healthy = False
         self.lacks_owner |= owner not in self.replicas.distant
 
-    def may_follow_greater_stamp(self, position: int) -> bool:
-        """Returns whether the SET at this position may have begun after a majority of the owners had stored a version with a
+    def may_follow_greater_stamp(self, ordinal: int) -> bool:
+        """Returns whether the SET at this ordinal may have begun after a majority of the owners had stored a version with a
         greater timestamp (V5).
 
         That is ruled out once half of the owners have acknowledged the SET without reporting a greater timestamp. This node
         counts among those owners even before it has logged the SET. Call this method before counting an acknowledgement that
         reports a greater timestamp.
         """
-        replicas = self.sets[position]
-        without = self.tally.answered(position)
+        replicas = self.sets[ordinal]
+        without = self.tally.answered(ordinal)
         if self.state is AWAITS_LOG:
             without.add(self.place)
         return 2 * replicas.votes(without, False) < len(replicas.owners)
@@ -177,36 +177,36 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         self.sent = bases, sent
 
     def by_owner(self) -> dict[NodeId, Sequence[int]]:
-        """Returns, for each owner, the positions of the writes that it has to store."""
+        """Returns, for each owner, the ordinals of the writes that it has to store."""
         # hot path
         if not self.is_mixed:
-            return dict.fromkeys(self.replicas.writers, self.tally.positions)
-        positions: defaultdict[NodeId, list[int]] = defaultdict(list)
-        for position, replicas in enumerate(self.sets):
+            return dict.fromkeys(self.replicas.writers, self.tally.ordinals)
+        ordinals: defaultdict[NodeId, list[int]] = defaultdict(list)
+        for ordinal, replicas in enumerate(self.sets):
             for owner in replicas.writers:
-                positions[owner].append(position)
-        return dict(positions)
+                ordinals[owner].append(ordinal)
+        return dict(ordinals)
 
     def find_write(self, row_key: bytes, dot: Dot, actor_prefix: bytes) -> IssuedWrite | None:
         """Returns the write that has created the version `dot` of this key.
 
         Returns None if this batch has no such write, or if the write's client has its answer already.
         """
-        for position in range(self._indexed_rows, len(self.rows)):
-            for write_id, write in self.writes_at(position, actor_prefix):
-                self._writes[write_id] = position, write
+        for ordinal in range(self._indexed_rows, len(self.rows)):
+            for write_id, write in self.writes_at(ordinal, actor_prefix):
+                self._writes[write_id] = ordinal, write
         self._indexed_rows = len(self.rows)
         if (row_key, dot) not in self._writes:
             return None
-        position, write = self._writes[row_key, dot]
-        return write if self.state is OPEN or self.tally.is_open(position) else None
+        ordinal, write = self._writes[row_key, dot]
+        return write if self.state is OPEN or self.tally.is_open(ordinal) else None
 
-    def writes_at(self, position: int, actor_prefix: bytes) -> Iterator[tuple[WriteId, IssuedWrite]]:
-        """Yields at most one pair for the write at this position: its (row key, dot), and the write as an `IssuedWrite`.
+    def writes_at(self, ordinal: int, actor_prefix: bytes) -> Iterator[tuple[WriteId, IssuedWrite]]:
+        """Yields at most one pair for the write at this ordinal: its (row key, dot), and the write as an `IssuedWrite`.
 
         Yields nothing if the batch is a repair, or if the write has stored no value, as a deletion does.
         """
-        _, row_key, _, record, sink, index = self.rows[position]
+        _, row_key, _, record, sink, index = self.rows[ordinal]
         if not self.is_repair and (dot := dot_of(record, actor_prefix)) is not None:
             yield (row_key, dot), IssuedWrite(record, self.blind, partial(sink.is_abandoned, index))
 
@@ -230,7 +230,7 @@ def dot_of(record: bytes, actor_prefix: bytes) -> Dot | None:
 class WriteBatches:
     """Collects writes into batches, and keeps each batch from its first write to its last answer.
 
-    A batch is *open*, and takes writes, until the present iteration of the event loop ends. A write's *position* is its index
+    A batch is *open*, and takes writes, until the present iteration of the event loop ends. A write's *ordinal* is its index
     in its batch. A *dot* is the id of a version: an *actor*, which is one of the names under which a node writes, and a
     counter.
     """
@@ -301,13 +301,13 @@ class WriteBatches:
         batch.rows.append((slot, row_key, base, record, sink, index))
         return state
 
-    def send_again(self, batch: WriteBatch, positions: Sequence[int]) -> None:
-        """Copies the writes at these positions into open batches for the present owners of their slots (T4).
+    def send_again(self, batch: WriteBatch, ordinals: Sequence[int]) -> None:
+        """Copies the writes at these ordinals into open batches for the present owners of their slots (T4).
 
         The writes keep their records and dots.
         """
-        batch.sent_again = batch.sent_again.union(positions)
-        for row in [batch.rows[position] for position in positions]:
+        batch.sent_again = batch.sent_again.union(ordinals)
+        for row in [batch.rows[ordinal] for ordinal in ordinals]:
             again = self.open_internal(row[0], row[1], batch.need, batch.blind, batch, batch.in_pages, batch.is_repair)
             again.has_collections |= batch.has_collections
             again.rows.append(row)
@@ -395,9 +395,9 @@ class WriteBatches:
         sizes = map(len, batch.sent[1])
         parts: list[WriteBatch] = []
         total = size_max
-        for position, (row, size) in enumerate(zip(batch.rows, sizes, strict=True)):
+        for ordinal, (row, size) in enumerate(zip(batch.rows, sizes, strict=True)):
             total += size
-            if total > size_max and position not in batch.joined:  # a record that is larger than a frame travels alone
+            if total > size_max and ordinal not in batch.joined:  # a record that is larger than a frame travels alone
                 total = size
                 flags = batch.blind, batch.sloppy, batch.local, batch.is_repair, False, batch.has_collections
                 parts.append(WriteBatch(batch.replicas, batch.need, *flags))

@@ -47,7 +47,7 @@ from ringwise.wire.frame import Frame
 class WriteQuorum:
     """Sends write batches to the owners, counts their acknowledgements, and answers each write when W owners have it.
 
-    A write's *position* is its index in its batch. A *request* is the part of a batch that goes to one peer. A *stamp* is a
+    A write's *ordinal* is its index in its batch. A *request* is the part of a batch that goes to one peer. A *stamp* is a
     timestamp of the hybrid clock. A *plain SET* is a SET that reads nothing, whereas an *update* is a read-modify-write under
     the key's lease.
 
@@ -143,7 +143,7 @@ class WriteQuorum:
             self._take_place(batch, by_owner)
         if batch.stored_at in by_owner:
             del by_owner[batch.stored_at]
-            batch.tally.add(batch.stored_at, batch.tally.positions)
+            batch.tally.add(batch.stored_at, batch.tally.ordinals)
             if batch.is_synced and batch.is_healthy and batch.need == 2:
                 batch.are_others_spare = True
         if batch.is_repair:  # a local read has found nothing wrong in other data centres
@@ -153,8 +153,8 @@ class WriteQuorum:
         ask = self._peers.ask
         is_shared = not (batch.is_mixed or batch.has_collections)
         frame: Frame = b""
-        for owner, positions in by_owner.items():
-            request = WriteRequest(batch, owner, positions, batch.id, batch.started_ms)
+        for owner, ordinals in by_owner.items():
+            request = WriteRequest(batch, owner, ordinals, batch.id, batch.started_ms)
             frame = (is_shared and frame) or self._frame(request)
             if not ask(owner, request, frame):
                 self._missed(request)
@@ -162,7 +162,7 @@ class WriteQuorum:
             batch.pending[request] = None
             if not batch.is_healthy and not self._peers.is_up(owner):
                 batch.note_lack(owner)
-                for replicas, some in batch.by_set(positions):
+                for replicas, some in batch.by_set(ordinals):
                     self._ask_fallback(batch, owner, replicas, some)
         if not batch.local:
             self.fail_hopeless(batch)
@@ -173,7 +173,7 @@ class WriteQuorum:
         That owner is removed from `by_owner`, so the batch is not sent to that owner. This node keeps hints for that owner
         instead.
         """
-        batch.by_fallback = frozenset(batch.tally.positions)
+        batch.by_fallback = frozenset(batch.tally.ordinals)
         owner = self._fallbacks.own_place(batch.replicas, filter(batch.replicas.has_vote, by_owner))
         if owner is not None:
             batch.place = owner
@@ -184,21 +184,21 @@ class WriteQuorum:
     def _send_to_relays(self, batch: WriteBatch, by_owner: dict[NodeId, Sequence[int]]) -> None:
         """Sends the writes for several owners in another data centre to only one of these owners, which passes them on (R10).
 
-        `by_owner` has the positions that each owner still has to get. The positions that were sent are removed from it, and
+        `by_owner` has the ordinals that each owner still has to get. The ordinals that were sent are removed from it, and
         the caller sends the rest directly.
         """
         topology = self._topology
-        everything = batch.tally.positions
+        everything = batch.tally.ordinals
         distant = {owner for owner in by_owner if owner in topology.distant and self._peers.is_up(owner)}
         groups: dict[tuple[NodeId, ...], list[int]] = {}
-        for replicas, positions in batch.by_set(everything):
+        for replicas, ordinals in batch.by_set(everything):
             by_datacenter: dict[str, list[NodeId]] = {}
             for owner in replicas.writers:
-                if owner in distant and not self._to_offer(batch, owner, positions):
+                if owner in distant and not self._to_offer(batch, owner, ordinals):
                     by_datacenter.setdefault(topology.datacenter_of[owner], []).append(owner)
             for owners in by_datacenter.values():
                 if len(owners) > 1:
-                    groups.setdefault(tuple(owners), []).extend(positions)
+                    groups.setdefault(tuple(owners), []).extend(ordinals)
         for group, some in groups.items():
             some.sort()
             requests = [WriteRequest(batch, owner, some, self._peers.next_id(), batch.started_ms) for owner in group]
@@ -214,7 +214,7 @@ class WriteQuorum:
         If the owner's answer does not count at the batch's consistency level, this node only keeps hints for the owner,
         because the link between the data centres may be congested.
         """
-        if request.peer in request.batch.sets[request.positions[0]].distant or not self._ask(request):
+        if request.peer in request.batch.sets[request.ordinals[0]].distant or not self._ask(request):
             self.lost(request)
 
     def _ask(self, request: WriteRequest) -> bool:
@@ -232,7 +232,7 @@ class WriteQuorum:
         try:
             chunk = self._chunk(request)
         except PageUnreadable:
-            chunk = encode_offers([(row[0], row[1], b"", row[3]) for row in picker(request.positions)(batch.rows)])
+            chunk = encode_offers([(row[0], row[1], b"", row[3]) for row in picker(request.ordinals)(batch.rows)])
         kind = messages.Write
         if batch.is_synced:
             kind = messages.SpareWrite if batch.are_others_spare else messages.SyncedWrite
@@ -248,26 +248,26 @@ class WriteQuorum:
         """
         # hot path
         batch = request.batch
-        positions = request.positions
+        ordinals = request.ordinals
         if request.is_far_behind:  # no patch of a large string fits its state, and it has not fetched the string
-            rows = picker(positions)(batch.rows)
+            rows = picker(ordinals)(batch.rows)
             return encode_rows(
                 [
                     (slot, row_key, base, record.encoded() if type(record) is LargeString else record)
                     for slot, row_key, base, record, _, _ in rows
                 ]
             )
-        offered = self._to_offer(batch, request.peer, positions) if batch.has_collections else ()
-        if len(positions) == len(batch.rows) and not offered:
+        offered = self._to_offer(batch, request.peer, ordinals) if batch.has_collections else ()
+        if len(ordinals) == len(batch.rows) and not offered:
             return batch.chunk
-        pick = picker(positions)
+        pick = picker(ordinals)
         if offered or batch.in_pages:
             return encode_rows([row[:4] for row in pick(batch.rows)], offered)
         return encode_chunk(pick(batch.slots), pick(batch.row_keys), pick(batch.sent[0]), pick(batch.sent[1]))
 
-    def _to_offer(self, batch: WriteBatch, peer: NodeId, positions: Sequence[int]) -> set[int]:
+    def _to_offer(self, batch: WriteBatch, peer: NodeId, ordinals: Sequence[int]) -> set[int]:
         """Finds the writes of large collections of which the peer may have missed an earlier change, and returns their
-        indexes in `positions` (V3).
+        indexes in `ordinals` (V3).
 
         The latest change alone would not bring the peer up to date. So the peer gets a list of all changes of such a
         collection, and fetches those that it lacks.
@@ -278,16 +278,16 @@ class WriteQuorum:
             return set()
         return {
             at
-            for at, (_, row_key, _, record, _, _) in enumerate(picker(positions)(batch.rows))
+            for at, (_, row_key, _, record, _, _) in enumerate(picker(ordinals)(batch.rows))
             if isinstance(record, IndexedCollection)
             and record.rows
             and (not hints.ready or peer in hints.hints_of(row_key))
         }
 
-    def _missed(self, request: WriteRequest, positions: Sequence[int] | None = None) -> None:
-        """Keeps hints for the writes at `positions`, which the request's peer has not stored (R4).
+    def _missed(self, request: WriteRequest, ordinals: Sequence[int] | None = None) -> None:
+        """Keeps hints for the writes at `ordinals`, which the request's peer has not stored (R4).
 
-        If `positions` is None, the peer has missed the whole request. The writes then go to a fallback node if possible, and
+        If `ordinals` is None, the peer has missed the whole request. The writes then go to a fallback node if possible, and
         only the rest get hints (R2). If this node has no copy of the batch, it neither keeps hints nor asks a fallback node.
         """
         batch = request.batch
@@ -295,20 +295,18 @@ class WriteQuorum:
         if not batch.local:
             return
         if not (batch.blind or batch.is_repair or request.stands_for):
-            for i in request.positions if positions is None else positions:
+            for i in request.ordinals if ordinals is None else ordinals:
                 batch.sinks[i].acknowledged(request.peer, batch.id, 0)
         if batch.sent_again:
-            positions = [
-                i for i in (request.positions if positions is None else positions) if i not in batch.sent_again
-            ]
-        if positions is None:
-            groups = batch.by_set(request.positions)
-            positions = [i for each in groups if not self._ask_fallback(batch, request.owner, *each) for i in each[1]]
-        if positions:
-            self._hints.keep(request.owner, [batch.row_keys[i] for i in positions], False)
+            ordinals = [i for i in (request.ordinals if ordinals is None else ordinals) if i not in batch.sent_again]
+        if ordinals is None:
+            groups = batch.by_set(request.ordinals)
+            ordinals = [i for each in groups if not self._ask_fallback(batch, request.owner, *each) for i in each[1]]
+        if ordinals:
+            self._hints.keep(request.owner, [batch.row_keys[i] for i in ordinals], False)
 
-    def _ask_fallback(self, batch: WriteBatch, owner: NodeId, replicas: Replicas, positions: Sequence[int]) -> bool:
-        """Sends the writes at these positions to a fallback node in the place of `owner`, and returns whether they were sent
+    def _ask_fallback(self, batch: WriteBatch, owner: NodeId, replicas: Replicas, ordinals: Sequence[int]) -> bool:
+        """Sends the writes at these ordinals to a fallback node in the place of `owner`, and returns whether they were sent
         (R2).
 
         They are not sent if the level is not sloppy, the batch has timed out, a large collection would have to be fetched, or
@@ -318,11 +316,11 @@ class WriteQuorum:
             return False
         if batch.started_ms + self._peers.timeout_ms < self._now.now_ms:
             return False  # the client has its answer, and a fallback node would be late at once
-        if batch.has_collections and any(is_stub(batch.sent[1][i]) for i in positions):
+        if batch.has_collections and any(is_stub(batch.sent[1][i]) for i in ordinals):
             return False  # it would have to fetch a whole large collection
         places = {node: place for each, node, place in batch.fallbacks if each == replicas}
         for node in self._fallbacks.for_owner(replicas, owner, places):
-            request = WriteRequest(batch, node, positions, self._peers.next_id(), batch.started_ms, None, owner)
+            request = WriteRequest(batch, node, ordinals, self._peers.next_id(), batch.started_ms, None, owner)
             if self._ask(request):
                 batch.fallbacks += ((replicas, node, owner),)
                 batch.pending[request] = None
@@ -335,7 +333,7 @@ class WriteQuorum:
         """Counts this node's own acknowledgement of these batches, now that the commit log has them."""
         for batch in batches:
             batch.end_log_wait()
-            self._count(batch, batch.place, batch.tally.positions)
+            self._count(batch, batch.place, batch.tally.ordinals)
             if batch.tally.open and not batch.is_healthy:
                 self.fail_hopeless(batch)
 
@@ -356,9 +354,9 @@ class WriteQuorum:
         """
         # hot path
         batch = request.batch
-        fresh = request.count_answer(self._peers, reply.positions and request.in_batch(reply.positions))
+        fresh = request.count_answer(self._peers, reply.ordinals and request.in_batch(reply.ordinals))
         for at, record in reply.hidden:
-            batch.sinks[request.positions[at]].hides(record, batch.records[request.positions[at]])
+            batch.sinks[request.ordinals[at]].hides(record, batch.records[request.ordinals[at]])
         if reply.pending and not batch.sloppy:
             batch.behind_pending = batch.behind_pending.union(request.in_batch(reply.pending))
         if request.stands_for:
@@ -378,14 +376,14 @@ class WriteQuorum:
             self._count(batch, request.stands_for or request.peer, fresh)
 
     def _count_with_objections(self, request: WriteRequest, reply: WriteReply, fresh: Sequence[int]) -> None:
-        """Counts an acknowledgement for the writes at the positions `fresh`, but puts its objections aside (V5).
+        """Counts an acknowledgement for the writes at the ordinals `fresh`, but puts its objections aside (V5).
 
         Objections count last, once no other owner is worth waiting for. If the owners without an objection are enough for W,
         a hidden SET is not written again. That is intended: an update may already have read the SET's value at those owners,
         and a second write would undo that update.
         """
         batch = request.batch
-        shadowed = {request.positions[at] for at, _ in reply.higher}
+        shadowed = {request.ordinals[at] for at, _ in reply.higher}
         if shadowed:
             batch.objections += ((request, reply, [i for i in fresh if i in shadowed]),)
             self._objected[batch.id] = batch
@@ -394,48 +392,48 @@ class WriteQuorum:
         self._count_objections(batch, self._waiting_sets(batch))
 
     def _waiting_sets(self, batch: WriteBatch) -> Container[int]:
-        """Returns the positions of the hidden SETs whose objections have to wait for the answers of other owners."""
+        """Returns the ordinals of the hidden SETs whose objections have to wait for the answers of other owners."""
         if not (batch.objections and batch.blind):
             return ()
         if batch.lacks_owner:
             return self._contested(batch)
         if all(each.peer in batch.replicas.distant for each in batch.pending):
             return ()
-        return {position for _, _, positions in batch.objections for position in positions}
+        return {ordinal for _, _, ordinals in batch.objections for ordinal in ordinals}
 
     def _count_objections(self, batch: WriteBatch, spared: Container[int] = ()) -> None:
         """Counts the objections that were put aside, and notes their greater stamps, so that the SETs are written again.
 
-        Objections to the writes at the `spared` positions go on waiting.
+        Objections to the writes at the `spared` ordinals go on waiting.
         """
         objections = batch.objections
         batch.objections = ()
         stamps = batch.greater_stamps
         objectors = defaultdict[int, set[NodeId]](set)
-        for request, _, positions in objections:
-            for position in positions:
-                objectors[position].add(request.owner)
-        for request, reply, positions in objections:
+        for request, _, ordinals in objections:
+            for ordinal in ordinals:
+                objectors[ordinal].add(request.owner)
+        for request, reply, ordinals in objections:
             for at, stamp in reply.higher:
-                if (position := request.positions[at]) not in spared:
-                    stamps[position] = max(stamp, stamps.get(position, 0))
+                if (ordinal := request.ordinals[at]) not in spared:
+                    stamps[ordinal] = max(stamp, stamps.get(ordinal, 0))
                     if batch.blind:
-                        self._note_contest(batch, position, reply, at, objectors[position])
-            if left := [i for i in positions if i in spared]:
+                        self._note_contest(batch, ordinal, reply, at, objectors[ordinal])
+            if left := [i for i in ordinals if i in spared]:
                 batch.objections += ((request, reply, left),)
-        for request, _, positions in objections:
-            self._count(batch, request.owner, [i for i in positions if i not in spared])
+        for request, _, ordinals in objections:
+            self._count(batch, request.owner, [i for i in ordinals if i not in spared])
 
     def _note_contest(
-        self, batch: WriteBatch, position: int, reply: WriteReply, at: int, objectors: set[NodeId]
+        self, batch: WriteBatch, ordinal: int, reply: WriteReply, at: int, objectors: set[NodeId]
     ) -> None:
         """Adds a hidden SET to `batch.contested` if an update may have read the SET's value (V5).
 
-        `position` is the SET's index in the batch, and `at` is its index in the objection `reply`. `objectors` are the owners
+        `ordinal` is the SET's index in the batch, and `at` is its index in the objection `reply`. `objectors` are the owners
         that have objected to the SET.
         """
-        row_key = batch.row_keys[position]
-        replicas = batch.sets[position]
+        row_key = batch.row_keys[ordinal]
+        replicas = batch.sets[ordinal]
         if batch.need > 2 and len(objectors) < len(replicas.writers) - 1:
             named = {each for other, each in zip(reply.contested, reply.leaseholders, strict=False) if other == at}
             if own := self._leaseholder_of(row_key):
@@ -443,27 +441,27 @@ class WriteQuorum:
             # If the other owners are no majority, an objector has granted the lease of each update that can read the SET.
             are_others_few = 2 * (len(replicas.writers) - len(objectors)) <= len(replicas.owners)
             can_tell = are_others_few and named <= {self._me, *objectors}
-            if named and not (can_tell and self._is_unread_here(batch, position)):
-                batch.contested += ((position, batch.may_follow_greater_stamp(position)),)
+            if named and not (can_tell and self._is_unread_here(batch, ordinal)):
+                batch.contested += ((ordinal, batch.may_follow_greater_stamp(ordinal)),)
         elif not batch.below_majority:
             # The leaseholder is this node or an owner that objects, so it can tell.
             is_told = (at, b"") in zip(reply.contested, reply.leaseholders, strict=False)
             if is_told or has_found(
-                self._batches.proposed, row_key, batch.records[position], batch.greater_stamps[position]
+                self._batches.proposed, row_key, batch.records[ordinal], batch.greater_stamps[ordinal]
             ):
-                batch.contested += ((position, False),)
+                batch.contested += ((ordinal, False),)
 
-    def _is_unread_here(self, batch: WriteBatch, position: int) -> bool:
+    def _is_unread_here(self, batch: WriteBatch, ordinal: int) -> bool:
         """Returns whether this node still has the hidden SET, and no update of its own has read it."""
-        row_key = batch.row_keys[position]
-        record = batch.records[position]
-        local = self._store.find(batch.slots[position], row_key)
+        row_key = batch.row_keys[ordinal]
+        record = batch.records[ordinal]
+        local = self._store.find(batch.slots[ordinal], row_key)
         if not local or versions.is_replaced(record, local):
             return False
-        return not has_found(self._batches.proposed, row_key, record, batch.greater_stamps[position])
+        return not has_found(self._batches.proposed, row_key, record, batch.greater_stamps[ordinal])
 
     def _contested(self, batch: WriteBatch) -> set[int]:
-        """Returns the positions of the hidden SETs that must not be written again yet, because an update may have read them
+        """Returns the ordinals of the hidden SETs that must not be written again yet, because an update may have read them
         at an owner that has not answered (V5).
 
         Such a SET waits until that owner answers, or until a later write replaces the SET on this node. With W above two,
@@ -475,9 +473,9 @@ class WriteQuorum:
         objectors = {self._me, *(request.peer for request, _, _ in batch.objections)}
         for request, reply, _ in batch.objections if batch.blind else ():
             for at, _ in reply.higher:
-                i = request.positions[at]
+                i = request.ordinals[at]
                 leaseholders = {
-                    each for position, each in zip(reply.contested, reply.leaseholders, strict=False) if position == at
+                    each for ordinal, each in zip(reply.contested, reply.leaseholders, strict=False) if ordinal == at
                 }
                 if (own := self._leaseholder_of(batch.row_keys[i])) and own not in leaseholders:
                     reply.contested.append(at)  # the write of that update may come later than its release
@@ -498,7 +496,7 @@ class WriteQuorum:
         """
         batch = request.batch
         peer = link.peer
-        refused = [(request.positions[at], reason) for at, reason in message.refused]
+        refused = [(request.ordinals[at], reason) for at, reason in message.refused]
         reasons = {reason for _, reason in refused}
         sync_topology(self._peers, self._topology, link, reasons)
         if messages.BEHIND in reasons:  # it gets the topology, and then the request again
@@ -510,14 +508,14 @@ class WriteQuorum:
             self._peers.answered(peer, request.id)
             self.lost(request)
             return
-        if message.positions:
+        if message.ordinals:
             self.acknowledged(request, message)
         if messages.LACKING in reasons and request in batch.pending and not (batch.in_pages or request.is_far_behind):
             request.is_far_behind = True  # it fetches the rest in pages, and takes the new changes alone meanwhile
             if self._ask(request):
                 return
         batch.note_lack(request.owner)
-        linearizable = [position for position, reason in refused if reason == messages.LINEARIZABLE]
+        linearizable = [ordinal for ordinal, reason in refused if reason == messages.LINEARIZABLE]
         if linearizable and request in batch.pending:
             request.count_answer(self._peers, linearizable)
             self._make_steps(batch, linearizable)
@@ -529,34 +527,34 @@ class WriteQuorum:
             self._stale_deadlines.note_new()
             return
         if request in batch.pending:
-            missed = request.count_answer(self._peers, [position for position, _ in refused])
+            missed = request.count_answer(self._peers, [ordinal for ordinal, _ in refused])
             # Other nodes would refuse a stamp that is too far ahead, too. And `move` has sent stale writes again.
-            whole = len(missed) == len(request.positions) and messages.FAR_STAMP not in reasons and not is_stale
+            whole = len(missed) == len(request.ordinals) and messages.FAR_STAMP not in reasons and not is_stale
             self._missed(request, None if whole else missed)
         self.fail_hopeless(batch)
 
-    def _make_steps(self, batch: WriteBatch, positions: Sequence[int]) -> None:
-        """Begins the plain SETs at these positions anew as Paxos writes, because an owner has refused them (V10).
+    def _make_steps(self, batch: WriteBatch, ordinals: Sequence[int]) -> None:
+        """Begins the plain SETs at these ordinals anew as Paxos writes, because an owner has refused them (V10).
 
         The owner's reason is that their keys are linearizable, or are about to become so. If the batch has other writes than
         plain SETs, nothing happens. Those writes succeed if enough other owners acknowledge them, and otherwise their outcome
         is unknown.
         """
-        for position in positions if batch.blind else ():
-            version = versions.newest(batch.records[position])
-            if version is not None and batch.tally.close(position):
-                bucket = self._buckets.get(int.from_bytes(batch.row_keys[position][:BUCKET_NUMBER_BYTES], "big"))
-                sink = batch.sinks[position]
-                index = batch.indexes[position]
-                self._linearizable.write_again(key_of(batch.row_keys[position]), version, sink, index, bucket)
+        for ordinal in ordinals if batch.blind else ():
+            version = versions.newest(batch.records[ordinal])
+            if version is not None and batch.tally.close(ordinal):
+                bucket = self._buckets.get(int.from_bytes(batch.row_keys[ordinal][:BUCKET_NUMBER_BYTES], "big"))
+                sink = batch.sinks[ordinal]
+                index = batch.indexes[ordinal]
+                self._linearizable.write_again(key_of(batch.row_keys[ordinal]), version, sink, index, bucket)
 
-    def _count(self, batch: WriteBatch, owner: NodeId, positions: Sequence[int]) -> None:
-        """Counts the copy of `owner` for the writes at these positions, and answers the writes that now have enough copies.
+    def _count(self, batch: WriteBatch, owner: NodeId, ordinals: Sequence[int]) -> None:
+        """Counts the copy of `owner` for the writes at these ordinals, and answers the writes that now have enough copies.
 
         A SET that a greater stamp hides is written again first (V5).
         """
         # hot path
-        reached = batch.tally.add(owner, positions)
+        reached = batch.tally.add(owner, ordinals)
         if not reached:
             return
         if not batch.tally.open:
@@ -576,20 +574,20 @@ class WriteQuorum:
         for i in reached:
             sinks[i].stored(indexes[i], records[i])
 
-    def _answers_later(self, batch: WriteBatch, position: int) -> bool:
+    def _answers_later(self, batch: WriteBatch, ordinal: int) -> bool:
         """Delays the answer to a SET until a transaction that is changing the same key has ended. Returns True if it delays
         the answer (R21).
 
         The SET is ordered after the transaction, so the SET's client must be able to read all changes of the transaction once
         it has the answer. Nothing is delayed if the bucket no longer exists.
         """
-        row_key = batch.row_keys[position]
-        sink = batch.sinks[position]
-        index = batch.indexes[position]
+        row_key = batch.row_keys[ordinal]
+        sink = batch.sinks[ordinal]
+        index = batch.indexes[ordinal]
         if (bucket := self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES]))) is None:
             return False
         then = Then(
-            lambda _: sink.stored(index, batch.records[position]), lambda error: sink.failed(index, as_unknown(error))
+            lambda _: sink.stored(index, batch.records[ordinal]), lambda error: sink.failed(index, as_unknown(error))
         )
         self._linearizable.run(key_of(row_key), Step(READ_LATEST), STRONG, then, 0, bucket)
         return True
@@ -631,13 +629,13 @@ class WriteQuorum:
         if not tally.open:
             self._sent.pop(batch.id, None)
 
-    def _fail(self, batch: WriteBatch, position: int, detail: str = "") -> None:
-        """Fails the write at this position with UnknownOutcome, unless its client has an answer already."""
+    def _fail(self, batch: WriteBatch, ordinal: int, detail: str = "") -> None:
+        """Fails the write at this ordinal with UnknownOutcome, unless its client has an answer already."""
         tally = batch.tally
-        if tally.close(position):
-            self._shadowed_writes.remember(batch, [position])
-            error = UnknownOutcome(needed=tally.need, acknowledged=tally.acknowledged(position), detail=detail)
-            batch.sinks[position].failed(batch.indexes[position], error)
+        if tally.close(ordinal):
+            self._shadowed_writes.remember(batch, [ordinal])
+            error = UnknownOutcome(needed=tally.need, acknowledged=tally.acknowledged(ordinal), detail=detail)
+            batch.sinks[ordinal].failed(batch.indexes[ordinal], error)
 
     def give_up(self, detail: str, ended: frozenset[bytes] | None = None) -> None:
         """Fails all writes that are sent but unanswered, with an UnknownOutcome that has the text `detail`.
@@ -647,8 +645,8 @@ class WriteQuorum:
         """
         for batch in [batch for batch in self._sent.values() if ended is None or batch.prefix in ended]:
             del self._sent[batch.id]
-            for position in batch.tally.unreached():
-                self._fail(batch, position, detail)
+            for ordinal in batch.tally.unreached():
+                self._fail(batch, ordinal, detail)
         for request in [each for each in self._stale if ended is None or each.batch.prefix in ended]:
             del self._stale[request]
 
@@ -666,8 +664,8 @@ class WriteQuorum:
             self._renew(batch)
         if (due_ms := batch.started_ms + self._peers.timeout_ms) <= self._now.now_ms:
             del self._sent[batch.id]
-            for position in batch.tally.unreached():
-                self._fail(batch, position)
+            for ordinal in batch.tally.unreached():
+                self._fail(batch, ordinal)
         return due_ms
 
     def _check_objections(self, batch: WriteBatch) -> float:

@@ -82,7 +82,7 @@ class RelaySender:
         """
         # A coordinator keeps its relay, so that its writes keep their order. Different coordinators take different ones.
         relay = requests[self._topology.rank % len(requests)]
-        count = len(requests[0].positions)
+        count = len(requests[0].ordinals)
         crossing = _Crossing(
             self, relay, {each.peer: each for each in requests}, self._peers.next_id(), self._now.now_ms
         )
@@ -125,7 +125,7 @@ class RelaySender:
 
     def _repeat(self, crossing: _Crossing, owner: NodeId) -> None:
         request = crossing.waits_for.pop(owner)
-        self.repeated += len(request.positions)
+        self.repeated += len(request.ordinals)
         self._coordinator.send_directly(request)
 
     def _check(self, crossing: _Crossing) -> float:
@@ -142,7 +142,7 @@ class _PassedOn(Request):
     peers: Peers
     coordinator: Link
     message: RelayWrite
-    pending: dict[NodeId, set[int]]  # the positions that each owner has still to answer for
+    pending: dict[NodeId, set[int]]  # the ordinals that each owner has still to answer for
     id: int
     started_ms: float
 
@@ -150,10 +150,10 @@ class _PassedOn(Request):
         if not isinstance(message, WriteReply):
             return
         owner = link.peer
-        if message.positions and not message.refused:
+        if message.ordinals and not message.refused:
             missing = self.pending.setdefault(owner, set(range(self.message.count)))
-            missing.difference_update(message.positions)
-        if message.refused or not (message.positions and self.pending[owner]):
+            missing.difference_update(message.ordinals)
+        if message.refused or not (message.ordinals and self.pending[owner]):
             self.peers.answered(owner, self.id)
         self.peers.post(self.coordinator, encode(RelayReply(self.message.id, owner, message)))
 

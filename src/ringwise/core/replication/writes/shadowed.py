@@ -46,7 +46,7 @@ class ShadowedWrites:
     """Writes a SET again, with a new stamp, if an owner has an earlier write whose greater stamp would hide the SET.
 
     A *stamp* is a timestamp of the hybrid clock, and the version with the greatest stamp wins. "The greater stamp" is the one
-    that the owner has reported. To write *above* it means to write with a still greater stamp. A write's *position* is its
+    that the owner has reported. To write *above* it means to write with a still greater stamp. A write's *ordinal* is its
     index in its batch. A *dot* is the id of a version. An *update* is a read-modify-write.
     """
 
@@ -73,9 +73,9 @@ class ShadowedWrites:
         self._timer = shared.timers.add(self._forget_old)
 
     def complete(self, batch: WriteBatch, reached: Sequence[int]) -> Sequence[int]:
-        """Returns the positions in `reached` whose clients can be answered now.
+        """Returns the ordinals in `reached` whose clients can be answered now.
 
-        `reached` has the positions of the writes with enough acknowledgements. Each SET among them that a greater stamp hides
+        `reached` has the ordinals of the writes with enough acknowledgements. Each SET among them that a greater stamp hides
         is left out of the result, and is written again.
         """
         shadowed = [i for i in reached if i in batch.greater_stamps]
@@ -83,7 +83,7 @@ class ShadowedWrites:
             self.remember(batch, reached if batch.below_majority else shadowed)
         if not (shadowed and batch.blind):
             return reached
-        contested = dict(reversed(batch.contested))  # only the first count of a position has no objection in it
+        contested = dict(reversed(batch.contested))  # only the first count of an ordinal has no objection in it
         # Of two SETs of a key, the later one first, so that the earlier one finds it raised.
         for i in reversed(shadowed):
             if i in contested and i not in batch.by_fallback and self._has_value_to_raise(batch, i):
@@ -92,17 +92,17 @@ class ShadowedWrites:
                 self._write_again(batch, i)
         return [i for i in reached if i not in batch.greater_stamps]
 
-    def _is_replaced(self, batch: WriteBatch, position: int) -> bool:
-        """Returns whether a later write has replaced the write at this position in this node's record."""
-        local = self._store.find(batch.slots[position], batch.row_keys[position])
-        return bool(local and versions.is_replaced(batch.records[position], local))
+    def _is_replaced(self, batch: WriteBatch, ordinal: int) -> bool:
+        """Returns whether a later write has replaced the write at this ordinal in this node's record."""
+        local = self._store.find(batch.slots[ordinal], batch.row_keys[ordinal])
+        return bool(local and versions.is_replaced(batch.records[ordinal], local))
 
-    def _has_value_to_raise(self, batch: WriteBatch, position: int) -> bool:
+    def _has_value_to_raise(self, batch: WriteBatch, ordinal: int) -> bool:
         """Returns whether the SET, or a write that has replaced it, may have to be written again above the greater stamp."""
-        row_key = batch.row_keys[position]
-        version = versions.newest(batch.records[position])
-        local = self._store.find(batch.slots[position], row_key)
-        if not (local and version and self._is_replaced(batch, position)):
+        row_key = batch.row_keys[ordinal]
+        version = versions.newest(batch.records[ordinal])
+        local = self._store.find(batch.slots[ordinal], row_key)
+        if not (local and version and self._is_replaced(batch, ordinal)):
             return True
         find_write = partial(self._find_write, row_key)
         replacement = find_replacement(head_of(local), version, find_write)
@@ -110,69 +110,67 @@ class ShadowedWrites:
             return False
         issued = find_write(replacement.dot)
         # The SET takes its place right before a later SET that the greater stamp cannot hide, whatever updates have read.
-        return not (issued is not None and issued.blind and replacement.stamp > batch.greater_stamps[position])
+        return not (issued is not None and issued.blind and replacement.stamp > batch.greater_stamps[ordinal])
 
-    def _wait_for_updates(self, batch: WriteBatch, position: int, may_be_earlier: bool) -> None:
-        """Waits for the running updates of the key, and then writes the hidden SET at this position again.
+    def _wait_for_updates(self, batch: WriteBatch, ordinal: int, may_be_earlier: bool) -> None:
+        """Waits for the running updates of the key, and then writes the hidden SET at this ordinal again.
 
         The SET fails with an unknown outcome if the wait outlasts the request timeout. `may_be_earlier` says that a majority
         may have had the greater stamp before the SET began. In that case the SET also fails if an update has replaced both
         the SET and the write that hid it. Nobody can tell then which of the two values the update has read.
         """
-        row_key = batch.row_keys[position]
-        greater_stamp = batch.greater_stamps[position]
+        row_key = batch.row_keys[ordinal]
+        greater_stamp = batch.greater_stamps[ordinal]
         if (bucket := self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES]))) is None:
-            self._fail(batch, position, Flushed())
+            self._fail(batch, ordinal, Flushed())
             return
 
         def go_on(latest: bytes) -> None:
             # An update that has replaced both may have found either one.
             is_alive = any(each.stamp == greater_stamp for each in versions.values(head_of(latest)))
-            if may_be_earlier and not is_alive and self._is_replaced(batch, position):
-                self._lost(batch, position, Failure("an update has replaced it, together with a write that hid it"))
+            if may_be_earlier and not is_alive and self._is_replaced(batch, ordinal):
+                self._lost(batch, ordinal, Failure("an update has replaced it, together with a write that hid it"))
             elif self._now.now_ms > batch.started_ms + self._peers.timeout_ms:
-                self._lost(batch, position, Failure("another write hides it, and updates have held the key too long"))
+                self._lost(batch, ordinal, Failure("another write hides it, and updates have held the key too long"))
             else:
-                self._loaded(batch, position)
+                self._loaded(batch, ordinal)
 
         self._loading += 1
-        self.remember(batch, [position])
+        self.remember(batch, [ordinal])
         level = LOCAL_QUORUM if batch.replicas.distant else STRONG
-        sink = Then(go_on, partial(self._lost, batch, position))
+        sink = Then(go_on, partial(self._lost, batch, ordinal))
         self._linearizable.run(key_of(row_key), Step(READ_LATEST), level, sink, 0, bucket)
 
-    def _write_again(self, batch: WriteBatch, position: int) -> None:
+    def _write_again(self, batch: WriteBatch, ordinal: int) -> None:
         try:
-            self._write_above(batch, position)
+            self._write_above(batch, ordinal)
         except PageUnreadable as fault:
-            self._fail(batch, position, fault.failure)
+            self._fail(batch, ordinal, fault.failure)
 
-    def _write_above(self, batch: WriteBatch, position: int) -> None:
-        """Writes the hidden SET at this position again above the greater stamp. The key's record is loaded first if
+    def _write_above(self, batch: WriteBatch, ordinal: int) -> None:
+        """Writes the hidden SET at this ordinal again above the greater stamp. The key's record is loaded first if
         necessary.
 
         A later write may have replaced the SET on this node. If the greater stamp can hide that later write, the later write
         is repeated instead of the SET. Otherwise this node's record is just sent again. The SET fails with an unknown outcome
         if a second write is not safe, as when its client has given up or the key has become linearizable.
         """
-        slot = batch.slots[position]
-        row_key = batch.row_keys[position]
-        record = batch.records[position]
-        sink = batch.sinks[position]
-        index = batch.indexes[position]
-        greater_stamp = batch.greater_stamps[position]
+        slot = batch.slots[ordinal]
+        row_key = batch.row_keys[ordinal]
+        record = batch.records[ordinal]
+        sink = batch.sinks[ordinal]
+        index = batch.indexes[ordinal]
+        greater_stamp = batch.greater_stamps[ordinal]
         if row_key[:BUCKET_BYTES] not in self._live:
-            self._fail(batch, position, Flushed())
+            self._fail(batch, ordinal, Flushed())
             return
         local_record = self._store.find(slot, row_key)
         if local_record is None:
             self._loading += 1
-            self._loader.load(
-                slot, row_key, partial(self._loaded, batch, position), partial(self._lost, batch, position)
-            )
+            self._loader.load(slot, row_key, partial(self._loaded, batch, ordinal), partial(self._lost, batch, ordinal))
             return
         if is_linearizable(local_record):  # V10: the first write is a late one now
-            self._fail(batch, position, Failure("the key has become linearizable"))
+            self._fail(batch, ordinal, Failure("the key has become linearizable"))
             return
         version = versions.newest(record)
         assert version is not None
@@ -182,9 +180,9 @@ class ShadowedWrites:
         if local_record and versions.version_at(local_record, version.actor, version.counter) is None:
             find_write = partial(self._find_write, row_key)
             replacement = find_replacement(local_record, version, find_write)
-            if replacement is None and self._may_hide_narrow_replacement(batch, position, version, local_record):
+            if replacement is None and self._may_hide_narrow_replacement(batch, ordinal, version, local_record):
                 self._fail(
-                    batch, position, Failure("a write at a weaker level has replaced it, and is hidden by another")
+                    batch, ordinal, Failure("a write at a weaker level has replaced it, and is hidden by another")
                 )
                 return
             if replacement is None or replacement.stamp > greater_stamp:
@@ -195,12 +193,12 @@ class ShadowedWrites:
             version = replacement
             is_abandoned = issued is not None and issued.is_abandoned()
             context = versions.context_with_version(context, version, local_record)
-        if is_abandoned and self._shared.abandoned.holds(sink, partial(self._loaded, batch, position)):
+        if is_abandoned and self._shared.abandoned.holds(sink, partial(self._loaded, batch, ordinal)):
             self._loading += 1
-            self.remember(batch, [position])
+            self.remember(batch, [ordinal])
             return
         if is_abandoned:
-            self._fail(batch, position, Failure("another write hides it, and may have come later"))
+            self._fail(batch, ordinal, Failure("another write hides it, and may have come later"))
             return
         self._clock.follow(greater_stamp, self._now.wall_ms)
         if local_record:
@@ -213,13 +211,13 @@ class ShadowedWrites:
         record = self._dots.write(local_record, write, stamp_above(greater_stamp, stamp))
         self._batches.add(again, slot, row_key, local_record, record, sink, index)
 
-    def _loaded(self, batch: WriteBatch, position: int) -> None:
+    def _loaded(self, batch: WriteBatch, ordinal: int) -> None:
         self._loading -= 1
-        self._write_again(batch, position)
+        self._write_again(batch, ordinal)
 
-    def _lost(self, batch: WriteBatch, position: int, error: Failure) -> None:
+    def _lost(self, batch: WriteBatch, ordinal: int, error: Failure) -> None:
         self._loading -= 1
-        self._fail(batch, position, error)
+        self._fail(batch, ordinal, error)
 
     def _find_write(self, row_key: bytes, dot: Dot) -> IssuedWrite | None:
         """Returns the write that has created the version `dot` of the key, or None if that write is neither running nor
@@ -239,16 +237,16 @@ class ShadowedWrites:
                     self._seen.setdefault((row_key, span), DotSet()).update(versions.seen_dots(head))
             self._timer.at(self._next_generation_ms)
 
-    def _may_hide_narrow_replacement(self, batch: WriteBatch, position: int, replaced: Sibling, local: bytes) -> bool:
-        """Returns whether a narrower write may have replaced the SET at this position, and be hidden by the greater stamp.
+    def _may_hide_narrow_replacement(self, batch: WriteBatch, ordinal: int, replaced: Sibling, local: bytes) -> bool:
+        """Returns whether a narrower write may have replaced the SET at this ordinal, and be hidden by the greater stamp.
 
         `replaced` is the SET's version, and `local` is this node's record, which no longer has that version.
         """
-        greater_stamp = batch.greater_stamps[position]
+        greater_stamp = batch.greater_stamps[ordinal]
         stamps = [each.stamp for each in versions.living_versions(head_of(local))]
         if max(stamps, default=0) > greater_stamp or not any(replaced.stamp < each < greater_stamp for each in stamps):
             return False
-        narrower = [(batch.row_keys[position], span) for span in SPANS[batch.span + 1 :]]
+        narrower = [(batch.row_keys[ordinal], span) for span in SPANS[batch.span + 1 :]]
         return any(
             seen[each].has(*replaced.dot)
             for seen in (self._seen, self._seen_before)
@@ -256,24 +254,24 @@ class ShadowedWrites:
             if each in seen
         )
 
-    def remember(self, batch: WriteBatch, positions: Sequence[int]) -> None:
-        """Remembers the finished writes at these positions for a while, because a greater stamp at another owner may still
+    def remember(self, batch: WriteBatch, ordinals: Sequence[int]) -> None:
+        """Remembers the finished writes at these ordinals for a while, because a greater stamp at another owner may still
         hide them.
 
         They are remembered only while a SET that may have to be written again is under way. If one of these writes has
         replaced that SET, that write is repeated instead of the SET.
         """
         if self._loading or any(sent.blind and not sent.below_majority for sent in self._batches.sent.values()):
-            for position in positions:
-                self._ended.update(batch.writes_at(position, self._dots.prefix))
+            for ordinal in ordinals:
+                self._ended.update(batch.writes_at(ordinal, self._dots.prefix))
                 self._timer.at(self._next_generation_ms)
 
-    def _fail(self, batch: WriteBatch, position: int, error: Failure) -> None:
+    def _fail(self, batch: WriteBatch, ordinal: int, error: Failure) -> None:
         """Fails a SET that cannot be written again. Its outcome is unknown, because W owners have its first write."""
-        self._ended.update(batch.writes_at(position, self._dots.prefix))
+        self._ended.update(batch.writes_at(ordinal, self._dots.prefix))
         self._timer.at(self._next_generation_ms)
         unknown = UnknownOutcome(needed=batch.need, acknowledged=batch.need, detail=str(error))
-        batch.sinks[position].failed(batch.indexes[position], unknown)
+        batch.sinks[ordinal].failed(batch.indexes[ordinal], unknown)
 
     def _forget_old(self) -> float:
         """Forgets the remembered writes that finished two to four request timeouts ago. Returns when to call it again."""
