@@ -116,7 +116,7 @@ class WitnessedStore(Store):
 
     def _report(self, row_keys: Sequence[bytes], records: Sequence[bytes], refused: list[int]) -> list[int]:
         for ordinal, row_key in enumerate(row_keys):
-            if ordinal not in refused and not needs_conversion(records[position]):
+            if ordinal not in refused and not needs_conversion(records[ordinal]):
                 self.witness.record_stored(self.name, row_key, records[ordinal])
         return refused
 

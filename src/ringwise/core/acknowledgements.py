@@ -127,6 +127,6 @@ class Acknowledgements:
             if isinstance(reply, ReadReply):
                 self._peers.post(link, encode(ReadReply(reply.id, [], [], [(0, messages.NOT_WRITING)])))
                 continue
-            refused = [(position, messages.NOT_WRITING) for position in reply.ordinals] or reply.refused
+            refused = [(ordinal, messages.NOT_WRITING) for ordinal in reply.ordinals] or reply.refused
             if refused:  # else the sender notices it by its deadline
                 self._peers.post(link, encode(WriteReply(reply.id, [], [], refused)))
