@@ -19,7 +19,8 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL
 from ringwise.core.jobs.question import PeerQuestion
 from ringwise.core.local.interface import UNREADABLE
-from ringwise.core.peers.messages import LACKING, WriteReply
+from ringwise.core.peers.messages import WriteReply
+from ringwise.core.peers.refusals import LACKING
 from ringwise.core.timers import SOON
 
 CONFIG = NodeConfig(repair_interval_ms=0, repair_confirm_ms=100, repair_keys_per_s=1_000_000)

@@ -30,7 +30,7 @@ from ringwise.core.errors import (
 )
 from ringwise.core.keyspace.scan import Page
 from ringwise.core.node import Node
-from ringwise.core.peers import messages
+from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import ScanReply, WriteReply
 from ringwise.core.topology_requests import BUCKET_WAIT_MS, FLUSHES_MAX
@@ -301,8 +301,8 @@ def test_t5_frames_of_a_dead_incarnation_are_refused_whatever_their_epoch() -> N
     link = cluster.back[first.id, second.id]
     second.receive(link, messages.Write(1, second.topology.epoch, 0, chunk))
     second.receive(link, messages.Read(2, second.topology.epoch, False, [slot_of(b"k")], rows, [b""]))
-    assert [reply for _, reply in second.replica.replies] == [WriteReply(1, [], [], [(0, messages.STALE)])]
-    assert link.outbox == [messages.encode(messages.ReadReply(2, [], [], [(0, messages.STALE)]))]
+    assert [reply for _, reply in second.replica.replies] == [WriteReply(1, [], [], [(0, refusals.STALE)])]
+    assert link.outbox == [messages.encode(messages.ReadReply(2, [], [], [(0, refusals.STALE)]))]
     cluster.run()
     assert not cluster.stores[1].log and not cluster.stores[1].records
 
@@ -422,7 +422,7 @@ def test_a_scan_whose_owner_never_sends_its_document_ends_at_its_deadline() -> N
     first.scan(0, 100, QUORUM, pages.append)
     cluster.step(first)
     (asked,) = first.peers.unanswered(second.id)
-    first.receive(cluster.links[first.id, second.id], ScanReply(asked.id, 0, [], messages.STALE))
+    first.receive(cluster.links[first.id, second.id], ScanReply(asked.id, 0, [], refusals.STALE))
     cluster.pass_time(50)
     assert not pages
     cluster.pass_time(NodeConfig().request_timeout_ms)

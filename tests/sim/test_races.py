@@ -12,7 +12,8 @@ from ringwise.core.consensus.proposer import Proposer
 from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.leases.acquirer import Lease
 from ringwise.core.node import Node
-from ringwise.core.peers.messages import OUTBID, StepVote
+from ringwise.core.peers.messages import StepVote
+from ringwise.core.peers.refusals import OUTBID
 from ringwise.core.updates.attempt import Attempt
 
 

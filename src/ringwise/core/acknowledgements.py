@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeAlias
 
 from ringwise.core import turn_end
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.peers import messages
+from ringwise.core.peers import refusals
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import ReadReply, WriteReply, encode
 from ringwise.core.replication.reads.read import ReadCoordinator
@@ -125,8 +125,8 @@ class Acknowledgements:
         self._write_quorum.give_up_log(writes)
         for link, reply in replies:
             if isinstance(reply, ReadReply):
-                self._peers.post(link, encode(ReadReply(reply.id, [], [], [(0, messages.NOT_WRITING)])))
+                self._peers.post(link, encode(ReadReply(reply.id, [], [], [(0, refusals.NOT_WRITING)])))
                 continue
-            refused = [(ordinal, messages.NOT_WRITING) for ordinal in reply.ordinals] or reply.refused
+            refused = [(ordinal, refusals.NOT_WRITING) for ordinal in reply.ordinals] or reply.refused
             if refused:  # else the sender notices it by its deadline
                 self._peers.post(link, encode(WriteReply(reply.id, [], [], refused)))

@@ -10,7 +10,8 @@ from tests.core.transcript import Scene
 from ringwise.core.consistency import EVERYWHERE
 from ringwise.core.data.merging import versions
 from ringwise.core.local.step_rows import decode_row
-from ringwise.core.peers.messages import NOT_WRITING, Settled, SettledStep, StepVote
+from ringwise.core.peers.messages import Settled, SettledStep, StepVote
+from ringwise.core.peers.refusals import NOT_WRITING
 
 TIMEOUT_MS = 100
 TRANSFER = "MULTI; DECR k; INCR {k}b; EXEC"

@@ -10,7 +10,8 @@ from ringwise.core.consistency import EVERYWHERE, LOCAL_STRONG
 from ringwise.core.data.ballots import NO_BALLOT, ballot_of
 from ringwise.core.errors import QuorumNotReached, UnknownOutcome, WritesStopped
 from ringwise.core.leases.acquirer import Prepare
-from ringwise.core.peers.messages import STALE, AcceptStep, PrepareStep, Settled, StepVote, WriteReply
+from ringwise.core.peers.messages import AcceptStep, PrepareStep, Settled, StepVote, WriteReply
+from ringwise.core.peers.refusals import STALE
 
 
 def later_ballot(scene):

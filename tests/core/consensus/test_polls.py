@@ -8,15 +8,8 @@ from ringwise.core.consensus.rounds import Round
 from ringwise.core.consistency import EVERYWHERE, STRONG
 from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.leases.poll import BYTES_A_TIMEOUT, Poll
-from ringwise.core.peers.messages import (
-    BEHIND,
-    AcceptStep,
-    ConfirmReply,
-    PrepareStep,
-    StepQuestions,
-    StepVote,
-    StepVotes,
-)
+from ringwise.core.peers.messages import AcceptStep, ConfirmReply, PrepareStep, StepQuestions, StepVote, StepVotes
+from ringwise.core.peers.refusals import BEHIND
 
 
 def new_round(scene, ended, has_fixed_voters=False):

@@ -8,8 +8,8 @@ from ringwise.core.consensus.fast_path import FastPath
 from ringwise.core.data.collections import collection_sync, deltas, reconciliation
 from ringwise.core.data.collections.deltas import Revisions
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk
+from ringwise.core.peers.refusals import OVERLOADED
 from ringwise.core.replication.replica import Replica
 
 JOBS = " ".join(f"{number:0100}" for number in range(300))
@@ -88,6 +88,6 @@ def test_a_step_that_was_seen_before_a_flush_does_not_run_again_after_it(scene, 
 def test_a_step_waits_if_owners_cannot_store_the_one_before_it_yet(scene, monkeypatch):
     for line in ("drop", "c>*", "Write"), ("drop", "*>c", "StepVote"), ("c>", "APPEND k x"), ("crash", "c"):
         scene.command(*line)
-    refusals = [messages.OVERLOADED] * 3
+    refusals = [OVERLOADED] * 3
     monkeypatch.setattr(Replica, "_refusal", lambda *_: refusals.pop() if refusals else 0)
     assert scene.command("a>", "APPEND k y") + scene.command("tick", 200) == ["a< 2"] and not refusals

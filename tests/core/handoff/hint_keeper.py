@@ -31,7 +31,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.handoff.hints import BUCKET, HintedHandoff
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.local.shared_state import SharedState, TopologyChange
-from ringwise.core.peers import messages
+from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.peers.messages import NodeId, Write, WriteReply
 from ringwise.core.peers.requests import Peers
@@ -243,7 +243,7 @@ class Keeper:
 
     def answer(self, owner: NodeId, write: Write, positions: Sequence[int] = (), refused: Sequence[int] = ()) -> None:
         """The owner has taken these positions (none named: all that are left), and refuses others."""
-        told = [(position, messages.NOT_WRITING) for position in refused]
+        told = [(position, refusals.NOT_WRITING) for position in refused]
         self.peers.receive(self.links[owner], WriteReply(write.id, list(positions), [], told))
 
     # -- what is there

@@ -16,7 +16,7 @@ from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.record import decode
 from ringwise.core.errors import Failure, QuorumNotReached
 from ringwise.core.node import Node
-from ringwise.core.peers import messages
+from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.replication.reads.explain import Explanation
 
@@ -235,7 +235,7 @@ def test_a_node_that_is_no_member_has_no_fallback_node() -> None:
     (a, *_), (d,) = parts(cluster)
     chunk = encode_chunk([slot_of(b"k")], [ROW], [b""], [b"r" * 30])
     d.receive(cluster.back[a.id, d.id], messages.Write(9, d.topology.epoch, 0, chunk, b"\xff" * 6))
-    assert d.replica.replies[0][1].refused == [(0, messages.STALE)] and not held(cluster, d)
+    assert d.replica.replies[0][1].refused == [(0, refusals.STALE)] and not held(cluster, d)
 
 
 def test_a_copy_that_an_open_batch_has_written_again_is_not_dropped() -> None:

@@ -21,7 +21,7 @@ from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation, key_of
 from ringwise.core.handoff import hints
 from ringwise.core.handoff.hints import FRAME_BYTES, FRAME_KEYS, LOAD_TRIES_MAX, SLOTS_LOADED
 from ringwise.core.local.interface import NamesCallback
-from ringwise.core.peers import messages
+from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.peers.messages import NodeId, Write, WriteReply
 
@@ -707,7 +707,7 @@ def test_an_owner_with_another_topology_document_is_brought_up_to_date() -> None
     keeper.connect(owner)
     keeper.tick()
     (frame,) = keeper.sent(owner)
-    keeper.peers.receive(keeper.links[owner], WriteReply(frame.id, [], [], [(0, messages.BEHIND)]))
+    keeper.peers.receive(keeper.links[owner], WriteReply(frame.id, [], [], [(0, refusals.BEHIND)]))
     assert keeper.topology.document is not None
     assert keeper.links[owner].outbox == [messages.encode(Learn(keeper.topology.document.encode()))]
 

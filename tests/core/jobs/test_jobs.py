@@ -13,7 +13,8 @@ from ringwise.core.errors import Busy
 from ringwise.core.jobs.job import never
 from ringwise.core.jobs.remote import NoAnswer, PeerDown, Remote, RemoteFailed
 from ringwise.core.peers.chunks import encode_rows
-from ringwise.core.peers.messages import BEHIND, OVERLOADED, STALE, DropReply, Read, ReadReply, Write, WriteReply
+from ringwise.core.peers.messages import DropReply, Read, ReadReply, Write, WriteReply
+from ringwise.core.peers.refusals import BEHIND, OVERLOADED, STALE
 
 
 def read_of(node):

@@ -16,7 +16,7 @@ from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure, ImpossibleLevel, NotReady, Overloaded, QuorumNotReached
 from ringwise.core.keyspace.scan import FIRST_READS, Page
 from ringwise.core.node import Node
-from ringwise.core.peers import messages
+from ringwise.core.peers import messages, refusals
 from ringwise.wire.frame import FrameReader
 
 END = SLOTS << POSITION_BITS  # behind every key of the default bucket
@@ -350,7 +350,7 @@ def test_t5_an_owner_with_a_newer_topology_refuses_slots_with_other_owners() -> 
     topology.epoch += 1
     change_slots(topology, SLOTS // 2)
     link = cluster.back[first.id, second.id]
-    for end, refused in ((END, messages.STALE), (SLOTS // 2 << POSITION_BITS, 0)):
+    for end, refused in ((END, refusals.STALE), (SLOTS // 2 << POSITION_BITS, 0)):
         second.receive(link, messages.Scan(1, topology.epoch - 1, BucketIncarnation(0, 1).prefix, 0, end, 5))
         (answer,) = FrameReader(messages.decode).feed(link.outbox.pop())
         assert isinstance(answer, messages.ScanReply) and answer.refused == refused

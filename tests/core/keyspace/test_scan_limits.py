@@ -16,7 +16,8 @@ from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.errors import Busy, Failure, ReadNotAnswered
 from ringwise.core.keyspace import scan
 from ringwise.core.keyspace.name_round import Listings
-from ringwise.core.peers.messages import STALE, ScanReply
+from ringwise.core.peers.messages import ScanReply
+from ringwise.core.peers.refusals import STALE
 
 
 def fail_first_reads(scene):

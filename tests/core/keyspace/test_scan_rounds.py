@@ -10,7 +10,7 @@ from ringwise.core.consistency import ALL, LINEARIZABLE, ONE, QUORUM
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.errors import Busy, NoSuchBucket, ReadNotAnswered
 from ringwise.core.keyspace import scan
-from ringwise.core.peers import messages
+from ringwise.core.peers import refusals
 
 
 def test_pages_take_turns_at_the_other_owners():
@@ -91,7 +91,7 @@ def test_an_owner_that_cannot_list_its_keys_says_so(judge, is_pending):
     if is_pending:
         scene.make_pending("b", b"k")
     scene.command("disk", "b", "unlistable")
-    assert scene.reply_of("b", judge=judge, pattern=b"k*").refused == messages.DAMAGED
+    assert scene.reply_of("b", judge=judge, pattern=b"k*").refused == refusals.DAMAGED
 
 
 def test_an_owner_refuses_only_the_slots_that_have_moved_since_the_question_and_a_flushed_bucket():
@@ -104,8 +104,8 @@ def test_an_owner_refuses_only_the_slots_that_have_moved_since_the_question_and_
         scene.reply_of("b", LIVE.prefix, first << POSITION_BITS, end << POSITION_BITS, 5, epoch=epoch).refused
         for first, end, epoch in ((5, 7, old), (5, 8, old), (7, 9, old), (8, 9, old), (5, 9, old + 1))
     ]
-    assert codes == [0, messages.STALE, messages.STALE, 0, 0]
-    assert scene.reply_of("b", bytes(6), 0, END, 5).refused == messages.STALE
+    assert codes == [0, refusals.STALE, refusals.STALE, 0, 0]
+    assert scene.reply_of("b", bytes(6), 0, END, 5).refused == refusals.STALE
 
 
 def test_an_owner_walks_the_dead_slots_that_the_coordinator_wants_named():

@@ -18,18 +18,8 @@ from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
-from ringwise.core.peers.messages import (
-    BEHIND,
-    LEAVES,
-    ROOT,
-    STALE,
-    DigestsReply,
-    GetDigests,
-    GetHashes,
-    HashesReply,
-    Message,
-    decode,
-)
+from ringwise.core.peers.messages import LEAVES, ROOT, DigestsReply, GetDigests, GetHashes, HashesReply, Message, decode
+from ringwise.core.peers.refusals import BEHIND, STALE
 from ringwise.core.repair.anti_entropy import PeerRepair
 from ringwise.core.repair.merkle_tree import leaf_of
 

@@ -23,7 +23,7 @@ from ringwise.core.data.record import Record, Sibling
 from ringwise.core.errors import Failure, QuorumNotReached, Replaced, UnknownOutcome
 from ringwise.core.keyspace.scan import Page
 from ringwise.core.node import Node
-from ringwise.core.peers import messages
+from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import decode
 from ringwise.core.repair.pauses import Pauses
@@ -290,7 +290,7 @@ def test_a_write_of_an_earlier_epoch_that_waited_for_the_disk_is_refused() -> No
     cluster.stores[1].loaded()
     second.end_turn()
     said = [m for m in FrameReader(decode).feed(b"".join(link.wire)) if isinstance(m, messages.WriteReply)]
-    assert [m.refused for m in said if m.id == 77] == [[(0, messages.STALE)]]
+    assert [m.refused for m in said if m.id == 77] == [[(0, refusals.STALE)]]
 
 
 def test_hints_for_a_lost_node_go_to_the_new_one() -> None:

@@ -21,7 +21,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.record import Record, Sibling, encoded
 from ringwise.core.data.types.or_set import MEMBER
-from ringwise.core.peers import messages
+from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.chunks import decode_chunk, encode_chunk
 from ringwise.core.peers.messages import Message, Read, ReadReply, Write, WriteReply
 from ringwise.core.replication.replica import GAP_DOTS
@@ -132,15 +132,15 @@ def hints_full(owner: Owner, frame: Write) -> Write:
 @pytest.mark.parametrize(
     ("cause", "reason"),
     [
-        (newer_epoch, messages.BEHIND),
-        (given_up, messages.OBSOLETE_FRAME),
-        (log_failed, messages.NOT_WRITING),
-        (overloaded, messages.OVERLOADED),
-        (far_stamp, messages.FAR_STAMP),
-        (former_member, messages.STALE),
-        (flushed, messages.STALE),
-        (for_a_stranger, messages.STALE),
-        (hints_full, messages.NO_ROOM),
+        (newer_epoch, refusals.BEHIND),
+        (given_up, refusals.OBSOLETE_FRAME),
+        (log_failed, refusals.NOT_WRITING),
+        (overloaded, refusals.OVERLOADED),
+        (far_stamp, refusals.FAR_STAMP),
+        (former_member, refusals.STALE),
+        (flushed, refusals.STALE),
+        (for_a_stranger, refusals.STALE),
+        (hints_full, refusals.NO_ROOM),
     ],
 )
 def test_a_refused_write_leaves_no_trace(cause: Callable[[Owner, Write], Write], reason: int) -> None:
@@ -155,11 +155,11 @@ def test_a_node_that_lacks_the_flush_says_that_it_is_behind() -> None:
     owner = Owner()
     newer = newer_epoch(owner, flushed(owner, owner.write()))
     (written,) = owner.answers(newer)
-    assert {reason for _, reason in written.refused} == {messages.BEHIND}
+    assert {reason for _, reason in written.refused} == {refusals.BEHIND}
     (found,) = owner.answers(
         Read(8, newer.epoch, False, SLOTS, [BucketIncarnation(0, 2).row_key(key) for key in KEYS], [b""] * 3)
     )
-    assert {reason for _, reason in found.refused} == {messages.BEHIND}
+    assert {reason for _, reason in found.refused} == {refusals.BEHIND}
 
 
 def test_a_frame_without_keys_is_answered() -> None:
@@ -183,7 +183,7 @@ def test_r2_a_refused_write_leaves_no_hint_either() -> None:
     owner = Owner()
     frame = structs.replace(far_stamp(owner, owner.write()), owner=owner.third.id)
     (answer,) = owner.answers(frame)
-    assert answer.refused == [(ordinal, messages.FAR_STAMP) for ordinal in range(len(KEYS))]
+    assert answer.refused == [(ordinal, refusals.FAR_STAMP) for ordinal in range(len(KEYS))]
     assert not owner.store.records and not owner.store.log
     assert [owner.node.hints.hints_of(row_key) for row_key in RKEYS] == [[]] * len(KEYS)
 
@@ -191,7 +191,7 @@ def test_r2_a_refused_write_leaves_no_hint_either() -> None:
 def test_t3_no_write_is_applied_before_the_cluster_is_formed() -> None:
     owner = Owner(formed=False)
     (answer,) = owner.answers(owner.write())
-    assert {reason for _, reason in answer.refused} == {messages.BEHIND} and not owner.store.records
+    assert {reason for _, reason in answer.refused} == {refusals.BEHIND} and not owner.store.records
 
 
 def test_v8_a_write_stamped_at_the_floor_is_accepted() -> None:
@@ -233,10 +233,10 @@ def test_t5_only_the_slots_that_changed_are_refused() -> None:
     owner = Owner()
     owner.fence(1)
     stale = structs.replace(owner.write(), epoch=owner.topology.epoch - 1)
-    assert owner.answers(stale) == [WriteReply(7, [0, 2], [], [(1, messages.STALE)])]
+    assert owner.answers(stale) == [WriteReply(7, [0, 2], [], [(1, refusals.STALE)])]
     assert owner.store.records == {RKEYS[0]: VALUES[0], RKEYS[2]: VALUES[2]}
     assert [decode_chunk(chunk).row_keys for chunk in owner.store.log] == [[RKEYS[0], RKEYS[2]]]
-    expected = ReadReply(8, [0, 2], [(0, VALUES[0]), (2, VALUES[2])], [(1, messages.STALE)])
+    expected = ReadReply(8, [0, 2], [(0, VALUES[0]), (2, VALUES[2])], [(1, refusals.STALE)])
     for _ in range(2):
         assert owner.answers(structs.replace(owner.read(), epoch=owner.topology.epoch - 1)) == [expected]
         owner.store.cold.add(RKEYS[1])
@@ -248,7 +248,7 @@ def test_reads_of_a_newer_epoch_or_a_flushed_bucket_are_refused() -> None:
     owner.answers(owner.write())
     newer = structs.replace(owner.read(), epoch=owner.topology.epoch + 1)
     void = structs.replace(owner.read(), row_keys=[BucketIncarnation(0, 2).row_key(key) for key in KEYS])
-    for frame, reason in ((newer, messages.BEHIND), (void, messages.STALE)):
+    for frame, reason in ((newer, refusals.BEHIND), (void, refusals.STALE)):
         assert owner.answers(frame) == [ReadReply(8, [], [], [(ordinal, reason) for ordinal in range(len(KEYS))])]
 
 
@@ -311,7 +311,7 @@ def test_b4_a_write_to_a_cold_key_is_checked_again_after_the_load() -> None:
     def flush(owner: Owner) -> None:
         owner.replica._live.clear()
 
-    for cause, reason in ((fail, messages.NOT_WRITING), (fence, messages.STALE), (flush, messages.STALE)):
+    for cause, reason in ((fail, refusals.NOT_WRITING), (fence, refusals.STALE), (flush, refusals.STALE)):
         owner = waiting()
         owner.store.log.clear()
         cause(owner)
@@ -326,7 +326,7 @@ def test_b4_a_full_load_queue_is_refused_as_overload(monkeypatch: pytest.MonkeyP
     owner.store.cold.add(RKEYS[1])
     monkeypatch.setattr(owner.store, "load", lambda _slot, _row_key, _then: False)
     refused = [answer.refused for answer in owner.answers(owner.write(LATER), owner.read()) if answer.refused]
-    assert refused == [[(1, messages.OVERLOADED)]] * 2
+    assert refused == [[(1, refusals.OVERLOADED)]] * 2
 
 
 def test_a_read_of_a_cold_key_is_refused_if_its_bucket_was_flushed_meanwhile() -> None:
@@ -336,7 +336,7 @@ def test_a_read_of_a_cold_key_is_refused_if_its_bucket_was_flushed_meanwhile() -
     owner.answers(owner.read())
     owner.replica._live.clear()
     owner.store.loaded()
-    assert owner.answers() == [ReadReply(8, [], [], [(1, messages.STALE)])]
+    assert owner.answers() == [ReadReply(8, [], [], [(1, refusals.STALE)])]
 
 
 # --- large collections (V3, V4)
@@ -388,7 +388,7 @@ def test_v4_a_large_state_is_acknowledged_once_all_of_it_is_there(cold: bool, mo
                 then(outcome)
             answers += owner.answers()
             assert sorted(ordinal for answer in answers for ordinal in answer.ordinals) == [0, 1, 2][not accepted :]
-            assert [each for answer in answers for each in answer.refused] == [(0, messages.LACKING)] * (not accepted)
+            assert [each for answer in answers for each in answer.refused] == [(0, refusals.LACKING)] * (not accepted)
 
 
 def test_v3_an_owner_that_lacks_many_changes_asks_for_them_once_a_second(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,15 +11,8 @@ from tests.core.tombstones.deletions import CONFIG, LIVE, ROW, first_of, gone, h
 from ringwise.core.cluster.paxos_messages import Learn
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ALL
-from ringwise.core.peers.messages import (
-    BEHIND,
-    CheckReply,
-    CheckTombstones,
-    DropReply,
-    DropTombstones,
-    Quiesce,
-    QuiesceReply,
-)
+from ringwise.core.peers.messages import CheckReply, CheckTombstones, DropReply, DropTombstones, Quiesce, QuiesceReply
+from ringwise.core.peers.refusals import BEHIND
 
 TIMEOUT_MS = 100
 ROUND_WAIT_MS = 1_000

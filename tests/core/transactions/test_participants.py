@@ -9,7 +9,8 @@ from tests.core.transcript import Scene
 from tests.server.fake import Connection
 from tests.server.racing import Racing, encoded, parsed, says, script
 
-from ringwise.core.peers.messages import BEHIND, StepVote
+from ringwise.core.peers.messages import StepVote
+from ringwise.core.peers.refusals import BEHIND
 from ringwise.core.transactions.coordinator import Attempt
 from ringwise.core.transactions.voter import Voter
 from ringwise.core.transactions.voting import ParticipantVoting

@@ -18,17 +18,8 @@ from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.merging import long_join, register, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.record import CHECKSUM, encoded
-from ringwise.core.peers.messages import (
-    BEHIND,
-    DAMAGED,
-    NOT_READY,
-    OVERLOADED,
-    Fetch,
-    FetchReply,
-    Read,
-    ReadReply,
-    encode,
-)
+from ringwise.core.peers.messages import Fetch, FetchReply, Read, ReadReply, encode
+from ringwise.core.peers.refusals import BEHIND, DAMAGED, NOT_READY, OVERLOADED
 from ringwise.core.transfer import fetch_responder
 
 SLOT, ROW = slot_of(b"k"), BucketIncarnation(0, 1).row_key(b"k")

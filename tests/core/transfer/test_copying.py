@@ -11,7 +11,8 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.errors import Busy, CollectionTooLarge, QuorumNotReached, RecordDamaged, Refused, WritesStopped
 from ringwise.core.operations.large_copy import Unstaged
-from ringwise.core.peers.messages import LACKING, StageChunk, StagedReply
+from ringwise.core.peers.messages import StageChunk, StagedReply
+from ringwise.core.peers.refusals import LACKING
 from ringwise.core.transfer.copying import ATTEMPTS_MAX, BUILT_AT_ONCE, SILENT_TIMEOUTS, Staged
 from ringwise.core.transfer.staged_copies import KEPT_TIMEOUTS
 

@@ -22,7 +22,7 @@ from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging.linearizable import is_set_aside
 from ringwise.core.leases.granter import Granter
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.peers import messages
+from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.chunks import Chunk, decode_chunk
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
@@ -52,7 +52,7 @@ def _unlogged(vote: StepVote, only_reads: bool) -> StepVote:
     `only_reads` says that `vote` answers a prepare for an operation that writes nothing. The result is then `vote` with
     `is_logged` cleared. Otherwise the result is a refusal.
     """
-    return structs.replace(vote, is_logged=False) if only_reads else StepVote(vote.id, messages.NOT_WRITING)
+    return structs.replace(vote, is_logged=False) if only_reads else StepVote(vote.id, refusals.NOT_WRITING)
 
 
 class _AfterLog(Struct):
@@ -180,7 +180,7 @@ class StepAcceptor(VoteTable):
         `chunk` has the decoded changes of the steps. The call does not change this acceptor's state.
         """
         if self._store.failed or self._store.is_full:
-            return StepVote(message.id, messages.NOT_WRITING)
+            return StepVote(message.id, refusals.NOT_WRITING)
         # All are of one incarnation, so the slot that has moved last stands for the others.
         latest = self._topology.moved_last(chunk.slots, message.epoch)
         if refusal := self.refusal(leaseholder, message.epoch, message.names[0], latest):
@@ -189,9 +189,9 @@ class StepAcceptor(VoteTable):
             message.names, message.ballots, chunk.slots, chunk.row_keys, strict=False
         ):
             if ballot < (promised := group.promised if (group := self.votes_on(name)) else self._floor):
-                return StepVote(message.id, messages.OUTBID, promised)
+                return StepVote(message.id, refusals.OUTBID, promised)
             if message.is_synced and (group is None or group.asked != ballot) and self._would_hide(slot, [row_key]):
-                return StepVote(message.id, messages.OUTBID, promised)
+                return StepVote(message.id, refusals.OUTBID, promised)
         return StepVote(message.id)
 
     def _would_hide(self, slot: int, row_keys: Iterable[bytes]) -> bool:
@@ -232,13 +232,13 @@ class StepAcceptor(VoteTable):
             # R11: the leaseholder of a grant that has told of no open step may update the key with this name, and will not
             # prepare.
             if name in message.row_keys and self.granter.is_held_by_other(leaseholder, name):
-                return StepVote(message.id, messages.OUTBID, promised)
+                return StepVote(message.id, refusals.OUTBID, promised)
         elif (
             message.is_synced and group.asked != ballot and self._would_hide(message.slot, flagged_in(message.changes))
         ):
-            return StepVote(message.id, messages.OUTBID, promised)
+            return StepVote(message.id, refusals.OUTBID, promised)
         if ballot < promised:
-            return StepVote(message.id, messages.OUTBID, promised)
+            return StepVote(message.id, refusals.OUTBID, promised)
         has_doubt = group.is_open and group.asked != ballot
         # Of more than three owners, one could compare its records before this step, and another one when it has forgotten it.
         if not (group.must_tell or (isinstance(message, PrepareStep) and message.only_reads)):
@@ -248,7 +248,7 @@ class StepAcceptor(VoteTable):
             self._guard(group, message.row_keys if isinstance(message, PrepareStep) else flagged_in(message.changes))
         if isinstance(message, AcceptStep):
             if self._store.failed or self._store.is_full:
-                return StepVote(message.id, messages.NOT_WRITING)
+                return StepVote(message.id, refusals.NOT_WRITING)
             group.must_tell |= message.must_tell
             self.accept(group, ballot, message.epoch, message.changes)
             return StepVote(message.id)
@@ -271,9 +271,9 @@ class StepAcceptor(VoteTable):
         """
         topology = self._topology
         if epoch > topology.epoch:
-            return messages.BEHIND
+            return refusals.BEHIND
         is_void = name[:BUCKET_BYTES] not in self._live or leaseholder in topology.former
-        return messages.STALE if is_void or topology.changed[slot] > epoch else 0
+        return refusals.STALE if is_void or topology.changed[slot] > epoch else 0
 
     def _check_read_only(self, message: PrepareStep) -> StepVote:
         """Returns the vote on a prepare that has no ballot, and only checks whether the leaseholder's copy of some keys is

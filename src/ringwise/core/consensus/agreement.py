@@ -28,7 +28,7 @@ from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.errors import WHOLE_OR_NOT, Busy, Failure, QuorumNotReached, UnknownOutcome, WritesStopped
 from ringwise.core.fibers import Future, wait
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.peers import messages
+from ringwise.core.peers import refusals
 from ringwise.core.peers.messages import AcceptStep, NodeId, PrepareStep, SettledStep, StepVote
 
 Phase = Enum("Phase", "NEW CHECKING PREPARING PROMISED ACCEPTING CHOSEN ENDED")
@@ -269,7 +269,7 @@ class Agreement:
         round_.close()
         if self._is_sent:
             raise _unknown(round_)
-        if own.refused == messages.NOT_WRITING:
+        if own.refused == refusals.NOT_WRITING:
             raise WritesStopped(self._shared.store.failure or "the memtable is full; try again")
         raise LeaseLost
 
@@ -327,7 +327,7 @@ class Agreement:
         """
         if self._is_sent:
             return _unknown(round_)
-        is_outbid = any(vote.refused == messages.OUTBID for vote in round_.votes.values())
+        is_outbid = any(vote.refused == refusals.OUTBID for vote in round_.votes.values())
         if round_.has_moved or self._is_flushed or is_outbid or None in round_.answers.values():
             return LeaseLost()
         return QuorumNotReached(round_.replicas.needed(MAJORITY), len(round_.agreed))

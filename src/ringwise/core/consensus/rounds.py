@@ -26,7 +26,7 @@ from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.leases.acquirer import Leases
 from ringwise.core.leases.poll import Poll, Polls
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.peers import messages
+from ringwise.core.peers import refusals
 from ringwise.core.peers.chunks import Row, encode_rows
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
@@ -151,17 +151,17 @@ class Round(Poll):
         self._peers.answered(link.peer, self.id)
         if message.refused:
             sync_topology(self._peers, self._polls.topology, link, {message.refused})
-        if message.refused == messages.BEHIND and self.is_open:  # The owner has got the topology now.
+        if message.refused == refusals.BEHIND and self.is_open:  # The owner has got the topology now.
             if not self._peers.ask(link.peer, self, self.frame):
                 self.lost(link.peer)
-        elif message.refused != messages.STALE:  # Otherwise this node is about to get the topology.
+        elif message.refused != refusals.STALE:  # Otherwise this node is about to get the topology.
             self.count(link.peer, message)
 
     def count(self, owner: NodeId, vote: StepVote) -> None:
         """Counts the vote of an owner, which may end the round."""
         acceptor = self._rounds.acceptor
         self.votes.setdefault(owner, vote)
-        if vote.refused == messages.OUTBID:
+        if vote.refused == refusals.OUTBID:
             acceptor.note_ballot(vote.ballot)
         elif not vote.refused:
             for row_key, record in vote.passed:

@@ -24,7 +24,8 @@ from ringwise.core.cluster.ring import slot_of, successors
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import OWNER_IS_UP, FallbackRead, NodeId, ReadReply, encode
+from ringwise.core.peers.messages import FallbackRead, NodeId, ReadReply, encode
+from ringwise.core.peers.refusals import OWNER_IS_UP
 from ringwise.core.peers.silence import SilentPeers
 
 FULL_MS = 1_000.0  # for so long, a node without room for hints is not asked again

@@ -54,7 +54,7 @@ from ringwise.core.local.eviction_marks import MARKS
 from ringwise.core.local.late_writes import LATE
 from ringwise.core.local.shared_state import SharedState, TopologyChange
 from ringwise.core.local.step_rows import STEPS
-from ringwise.core.peers import messages
+from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.chunks import Row, encode_offers
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, WriteReply, encode
@@ -531,7 +531,7 @@ class HintedHandoff:
         was refused because its key has become linearizable, the record is kept as a late write instead (V10).
         """
         sync_topology(self._peers, self._topology, link, {reason for _, reason in message.refused})
-        late = [ordinal for ordinal, reason in message.refused if reason == messages.LINEARIZABLE]
+        late = [ordinal for ordinal, reason in message.refused if reason == refusals.LINEARIZABLE]
         if message.ordinals or late or not message.refused:
             answered = [*message.ordinals, *late]
             for ordinal in new_ordinals(handover.missing, answered):

@@ -14,7 +14,8 @@ from typing import Any, NamedTuple, TypeAlias
 
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.peers.link import Link, Request
-from ringwise.core.peers.messages import BEHIND, STALE, Answer, NodeId
+from ringwise.core.peers.messages import Answer, NodeId
+from ringwise.core.peers.refusals import BEHIND, STALE
 from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.topology_sync import sync_topology
 
@@ -178,7 +179,7 @@ class SameTopologyQuestion[A: Answer](PeerQuestion[A]):
 
 def refusals_in(message: Answer) -> set[int]:
     """Returns the error codes with which a reply refuses a whole request, or single keys of the request
-    (core/peers/messages.py).
+    (core/peers/refusals.py).
     """
     refused: int | list[tuple[int, int]] = getattr(message, "refused", 0)
     if isinstance(refused, list):

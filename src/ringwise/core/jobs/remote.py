@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.jobs.job import Job
 from ringwise.core.jobs.question import PeerQuestion
-from ringwise.core.peers import messages
+from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.messages import Answer, NodeId, ReadReply
 from ringwise.core.timers import SOON
 
@@ -97,7 +97,7 @@ class Remote:
         while unanswered:
             reply = self._next_answer(question, ReadReply)
             for _, code in reply.refused:
-                if code in (messages.BEHIND, messages.STALE):
+                if code in (refusals.BEHIND, refusals.STALE):
                     raise RemoteFailed(code)
             refused = dict.fromkeys(at for at, _ in reply.refused)
             yield {at: record for at, record in (*reply.differing, *refused.items()) if at in unanswered}

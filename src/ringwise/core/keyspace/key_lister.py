@@ -14,7 +14,7 @@ from ringwise.core.glob import EVERY_KEY, matcher
 from ringwise.core.keyspace.verdicts import Names, verdict_on
 from ringwise.core.local.pending_rows import keys_in
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.peers import messages
+from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import ScanReply, encode
 from ringwise.core.slices import paced
@@ -46,11 +46,11 @@ class KeyLister:
         reply = partial(self._reply, link, message.id)
         refused = 0
         if message.epoch > topology.epoch:
-            refused = messages.BEHIND
+            refused = refusals.BEHIND
         elif message.bucket not in self._buckets.live or self._has_moved(message):
-            refused = messages.STALE
+            refused = refusals.STALE
         elif not self.list_keys(message, reply):
-            refused = messages.OVERLOADED
+            refused = refusals.OVERLOADED
         if refused:
             self._peers.post(link, encode(ScanReply(message.id, 0, [], refused)))
 
@@ -76,7 +76,7 @@ class KeyLister:
         end = question.end
         count = min(question.limit, self.count_max)
         matches = None if question.pattern == EVERY_KEY else matcher(question.pattern)
-        damaged = ScanReply(0, 0, [], messages.DAMAGED)
+        damaged = ScanReply(0, 0, [], refusals.DAMAGED)
         wanted = bytearray()
         roots = dict[int, int]()
         if self._pending_groups:  # They are noted before the walk, which may miss what is stored meanwhile.

@@ -19,7 +19,8 @@ from ringwise.core.jobs.question import Question
 from ringwise.core.keyspace.key_lister import KeyLister
 from ringwise.core.keyspace.verdicts import ByOwner, DeadCopies
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.peers.messages import OVERLOADED, NodeId, Scan, ScanReply
+from ringwise.core.peers.messages import NodeId, Scan, ScanReply
+from ringwise.core.peers.refusals import OVERLOADED
 
 # An owner is a straggler if all other answers reach so many times as far, because they skip slots that it cannot skip yet.
 STRAGGLER_FACTOR = 4

@@ -25,7 +25,7 @@ from ringwise.core.data.record import UNKNOWN
 from ringwise.core.errors import QuorumNotReached
 from ringwise.core.leases.granter import Granter
 from ringwise.core.local.shared_state import SharedState, TopologyChange
-from ringwise.core.peers import messages
+from ringwise.core.peers import refusals
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import (
     AcquireLease,
@@ -612,7 +612,7 @@ class Leases:
                     else:
                         lease.prepare = None
                 self.go_on(lease)
-        if message.refused == messages.BEHIND:  # it has got the topology now
+        if message.refused == refusals.BEHIND:  # it has got the topology now
             self._begin_again(
                 [each for each in self._wanted.values() if each.request and each.request.id == message.id]
             )

@@ -30,7 +30,7 @@ from ringwise.core.data.merging.versions import max_stamp
 from ringwise.core.data.record import CHECKSUM, UNKNOWN
 from ringwise.core.local.eviction import Eviction
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.peers import messages
+from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import AcquireLease, ConfirmLease, ConfirmReply, Granted, NodeId, encode
 
@@ -368,11 +368,11 @@ class Granter:
         )
         topology = self._topology
         checksums: dict[bytes, bytes] = {}
-        refused = messages.BEHIND if message.epoch > topology.epoch else 0
+        refused = refusals.BEHIND if message.epoch > topology.epoch else 0
         is_older = message.epoch < topology.epoch
         for row_key, slot in () if refused else message.slots.items():
             if is_older and (topology.changed[slot] > message.epoch or row_key[:BUCKET_BYTES] not in self._live):
-                refused = messages.STALE
+                refused = refusals.STALE
             elif self.acquire(asker, slot, row_key):
                 if (checksum := self.checksum(row_key, self._store.find(slot, row_key))) is None:
                     self.tell(asker, slot, row_key)

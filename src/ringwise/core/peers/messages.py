@@ -4,7 +4,7 @@ A request has an `id` that is unique for its sender and run, and its answers rep
 ordinal in the request. An empty list of ordinals means all, so the usual answer to a frame with a thousand writes has a few
 bytes.
 
-Records travel in chunks (chunks.py).
+Records travel in chunks (chunks.py). A field `refused` has codes of refusals.py, or 0.
 
 Nodes of this version and of the one before talk to each other (T6). So a message gets new fields only at its end, and with
 a default. A new type of message is sent only if all members can read the format that came with it.
@@ -32,23 +32,6 @@ NodeId: TypeAlias = bytes
 DIGEST_BYTES = 8  # the digest of a state is the checksum of its record
 PROTOCOL_VERSION = 5  # nodes with different ones do not talk to each other, so it stays as it is (T6)
 
-# Why a receiver refused an ordinal of a request. It applied nothing there.
-BEHIND = 1  # its topology document is older than the frame's: it needs the document, then the frame again
-STALE = 2  # the owners of the slot, or the incarnation of the bucket, changed after the frame's epoch (T5)
-NOT_WRITING = 3  # its log has failed (S3)
-OVERLOADED = 4  # too many keys wait to be loaded, or its memtable is full
-FAR_STAMP = 5  # the frame's stamp is beyond the maximum clock offset (V7)
-DAMAGED = 6  # its record is damaged, and the other owners did not have it (S4)
-NOT_READY = 7  # its Merkle tree is not complete yet (R5)
-NO_ROOM = 8  # it cannot keep one more hint, so it is no fallback (R4)
-OBSOLETE_FRAME = 9  # the frame is older than a quiescence of all members, so no request waits for it (V8)
-LACKING = 10  # it still fetches the missing parts of a large collection
-LINEARIZABLE = 11  # the key is linearizable, and takes no ordinary writes (V10)
-OUTBID = 12  # it has promised a greater ballot for the group (R12)
-LATE = 13  # the sender may have given up this Forward, or an earlier one of its round (R1)
-OWNER_IS_UP = 14  # it reaches an owner whose place it should take, so it is no fallback (R2)
-
-
 # The *span* of a write says which owners have to acknowledge it. A narrower write can miss more earlier writes (V5).
 WIDE, ONE_DATACENTER, FEW_OWNERS = SPANS = range(3)
 
@@ -64,6 +47,9 @@ class _Request(_Message, frozen=True):
 
 class Answer(_Message, frozen=True):
     id: int  # of the request
+
+
+# -- links
 
 
 class Origin(msgspec.Struct, array_like=True, frozen=True):
@@ -123,6 +109,9 @@ class KnownDiskMarks(_Message, frozen=True, tag=182):
 
     known: dict[NodeId, DiskMark]
     linked: dict[NodeId, bytes]  # It has the same meaning as in `Origin`.
+
+
+# -- writes and reads
 
 
 class _Spanned(_Request, frozen=True, kw_only=True):
@@ -209,6 +198,9 @@ class ReadReply(Answer, frozen=True, tag=5):
     pending: list[int] = []  # A transaction may have changed the keys at these ordinals (R21).
 
 
+# -- forwarding
+
+
 class ForwardedWrite(msgspec.Struct, array_like=True, frozen=True, tag=1):
     """A write for an owner to coordinate, because only an owner can give it a dot (V2)."""
 
@@ -293,6 +285,9 @@ class Piece(Answer, frozen=True, tag=81):
     text: str
 
 
+# -- listing keys
+
+
 class Scan(_Request, frozen=True, tag=8):
     """Asks for the names of about `limit` keys with start <= position < end. A position is a slot and a hash48."""
 
@@ -315,6 +310,9 @@ class ScanReply(Answer, frozen=True, tag=9):
     verdicts: list[bytes] = []  # one for each key (core/keyspace/verdicts.py), or none
     skipped: dict[int, int] = {}  # The Merkle root of each skipped slot stands for its dead records.
     pending: int = 0  # A transaction may have changed so many keys at the end of `keys` (R21).
+
+
+# -- anti-entropy and bulk rows
 
 
 class GetHashes(_Request, frozen=True, tag=10):
@@ -435,6 +433,9 @@ class KeptRows(Answer, frozen=True, tag=303):
     next_start: bytes  # It is empty after the last row.
 
 
+# -- gossip and clocks
+
+
 class Gossip(_Message, frozen=True, tag=14):
     """A packet of the membership protocol (R6) that must arrive, or is too long for a datagram."""
 
@@ -451,6 +452,9 @@ class Time(_Message, frozen=True, tag=23):
     machine_ms: int = 0  # the clock of the machine, which differs from `wall_ms` while the node does not believe it
     floor: int = 0  # the node refuses frames with a lower stamp (V8)
     slow_clocks: list[tuple[int, int]] = []  # as in `TurnClock`
+
+
+# -- pub/sub
 
 
 class KeyEvent(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -488,6 +492,9 @@ class FeedFrame(_Message, frozen=True, tag=50):
     received: int  # so many batches
     sent_ms: float  # the monotonic clock of the sender
     batch: FeedBatch | None
+
+
+# -- scripts, clients and readiness
 
 
 class ShareScripts(_Request, frozen=True, tag=70):
@@ -539,6 +546,9 @@ class ReadyProbe(_Message, frozen=True, tag=51):
 
     ready: bool | None = None
     standing: Standing | None = None  # in an answer
+
+
+# -- tombstones
 
 
 class CheckTombstones(_Request, frozen=True, tag=15):
@@ -597,6 +607,9 @@ class DropReply(Answer, frozen=True, tag=20):
     refused: int  # 0, or why none was removed
 
 
+# -- large collections
+
+
 class Fetch(_Request, frozen=True, tag=21):
     """Asks for the parts of a large collection that the asking node lacks, from byte `start` (core/transfer/catch_up.py)."""
 
@@ -646,6 +659,9 @@ class FindStaged(_Request, frozen=True, tag=86):
 
 class StagedReply(Answer, frozen=True, tag=87):
     refused: int
+
+
+# -- leases and consensus
 
 
 class AcquireLease(_Request, frozen=True, tag=30):
@@ -814,6 +830,9 @@ class Settled(_Message, frozen=True, tag=96):
     hands_over: bool = False  # the receiver is a new owner, and has to remember them (T4)
 
 
+# -- blocked commands
+
+
 class Line(NamedTuple):
     """The blocked commands of one node that wait for one key (core/updates/waiters.py)."""
 
@@ -839,6 +858,9 @@ class Wake(_Message, frozen=True, tag=61):
     digest: int = 0  # of an Awaiting, if the sender has the same lines
     question: int = 0  # of that Awaiting
     moved: list[bytes] = []  # the row keys that answer it
+
+
+# -- reports of a member about itself and its keys
 
 
 class Silent(_Message, frozen=True, tag=120):
@@ -889,6 +911,9 @@ class BackupStage(_Message, frozen=True, tag=76):
 
     backup: str
     stage: int | None = None
+
+
+# -- transactions
 
 
 # An ORDER is for a participant (core/transactions/orders.py), and a WATCH is about the keys that match a pattern. RELEASE
@@ -945,6 +970,9 @@ class EndLock(_Message, frozen=True, tag=152):
     decision: bytes
 
 
+# -- room, slots and healing
+
+
 class BucketFull(_Message, frozen=True, tag=124):
     """What a member has counted (core/keyspace/quotas.py)."""
 
@@ -996,6 +1024,9 @@ class Absence(_Message, frozen=True, tag=171):
     used_bytes: int  # This is what it stores and reserves.
 
 
+# -- client tracking
+
+
 ANY_BUCKET = -1
 
 
@@ -1024,6 +1055,9 @@ class Changed(_Message, frozen=True, tag=126):
     changes: list[KeyChange]
 
 
+# -- encoding
+
+
 def _tagged(base: type[_Message]) -> list[type[_Message]]:
     below = [each for subclass in base.__subclasses__() for each in _tagged(subclass)]
     return [base, *below] if base.__struct_config__.tag else below
@@ -1050,10 +1084,3 @@ def encode_large(write: Write) -> LargeFrame:
 def encode(message: Message) -> bytes:
     """Encodes a message for sending to a peer, with its length and a checksum in front."""
     return frame(_encode(message))
-
-
-def refuse_epoch(epoch: int, own: int) -> int:
-    """Returns why a node at the epoch `own` refuses a request that needs the same topology, or 0 if it has that (T5)."""
-    if epoch == own:
-        return 0
-    return BEHIND if epoch > own else STALE

@@ -7,7 +7,8 @@ from collections.abc import Container, Iterable
 from ringwise.core.cluster.paxos_messages import EpochReport, Learn
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import BEHIND, STALE, encode
+from ringwise.core.peers.messages import encode
+from ringwise.core.peers.refusals import BEHIND, STALE
 from ringwise.core.peers.requests import Peers
 
 

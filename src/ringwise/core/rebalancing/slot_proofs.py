@@ -31,7 +31,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.jobs.job import Job
 from ringwise.core.jobs.remote import PeerDown, Remote, RemoteFailed
 from ringwise.core.local.shared_state import SharedState, TopologyChange
-from ringwise.core.peers import messages
+from ringwise.core.peers import refusals
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import GetRoots, NodeId, RootsReply, encode
 from ringwise.core.repair.hash_responder import FOLDED_AT_ONCE
@@ -97,7 +97,7 @@ class SlotProofs:
         """Sends a peer this node's present Merkle root and its handover root for each slot that the peer asks about. A root
         is 0 if this node does not store the slot, or does not know that root.
         """
-        refusal = messages.refuse_epoch(question.epoch, self._topology.epoch)
+        refusal = refusals.refuse_epoch(question.epoch, self._topology.epoch)
         slots = [] if refusal else [slot % ALL_SLOTS for slot in question.slots[:ASKED_SLOTS]]
         self._store.fold(FOLDED_AT_ONCE)
         tree = self._store.tree

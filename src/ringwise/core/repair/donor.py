@@ -26,7 +26,7 @@ from ringwise.core.jobs.job import Job
 from ringwise.core.jobs.remote import RemoteFailed
 from ringwise.core.local.interface import Ingested, LogFailed
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.peers import messages
+from ringwise.core.peers import refusals
 from ringwise.core.peers.messages import GetRows, NodeId, RowsReply
 from ringwise.core.repair.comparison import DifferingKey
 from ringwise.core.repair.doubtful_copies import DoubtfulCopies
@@ -158,7 +158,7 @@ class Donor:
                 self._start = end_slot.to_bytes(2)
             self._fetch(sync, 0)
         except RemoteFailed as failure:
-            if failure.refusal == messages.DAMAGED:
+            if failure.refusal == refusals.DAMAGED:
                 self._read_tries += 1
                 if self._read_tries >= (1 if self._skips else TRIES_MAX):
                     self._skip()
@@ -267,9 +267,9 @@ class Donor:
                 prepared = self._job.wait(partial(self._store.compute, self.ingestion.prepare(batch, self._clock.last)))
                 ingested = self.ingestion.commit(prepared, in_haste=not self._context.pace.has_clients)
             except LogFailed as error:
-                raise RemoteFailed(messages.NOT_WRITING) from error
+                raise RemoteFailed(refusals.NOT_WRITING) from error
             except RecordDamaged as error:
-                raise RemoteFailed(messages.DAMAGED) from error
+                raise RemoteFailed(refusals.DAMAGED) from error
         for stamp in ingested.stamps:
             self._clock.follow(stamp, self._now.wall_ms)
         self._count(ingested.rows, ingested.size_bytes)

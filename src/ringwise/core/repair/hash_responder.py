@@ -19,7 +19,7 @@ from ringwise.core.data.plain_records import are_plain
 from ringwise.core.jobs.job import Job
 from ringwise.core.local.interface import HashesCallback
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.peers import messages
+from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import DIGEST_BYTES, DigestsReply, GetDigests, GetHashes, HashesReply, NodeId, encode
 from ringwise.core.repair.merkle_tree import GROUP_SLOTS, LEAVES
@@ -144,7 +144,7 @@ class HashResponder:
         If the tree lacks recent writes, a timer tries to answer again shortly. `tries` is the number of earlier tries. After
         `FOLDS_MAX` tries, the question is answered from the tree as it is.
         """
-        refusal = messages.refuse_epoch(question.epoch, self._topology.epoch)
+        refusal = refusals.refuse_epoch(question.epoch, self._topology.epoch)
         if not refusal and question.level == messages.PARTS:
             self._hash_parts(link, question)
             return
@@ -155,7 +155,7 @@ class HashResponder:
             return
         if not refusal and question.level <= messages.GROUPS:
             ready = self._store.tree.all_ready(self.shared_with(link.peer))
-            refusal = 0 if ready else messages.NOT_READY
+            refusal = 0 if ready else refusals.NOT_READY
         hashes = [] if refusal else self.hashes_of(question.level, question.numbers, link.peer)
         self._peers.post(link, self._encode(HashesReply(question.id, hashes, refusal)))
 
@@ -165,7 +165,7 @@ class HashResponder:
         """
 
         def send(hashes: list[int], refusal: int = 0) -> None:
-            refusal = messages.refuse_epoch(question.epoch, self._topology.epoch) or refusal
+            refusal = refusals.refuse_epoch(question.epoch, self._topology.epoch) or refusal
             self._peers.post(link, self._encode(HashesReply(question.id, [] if refusal else [*hashes], refusal)))
 
         if not _are_parts(question.numbers, self.shared_with(link.peer)):
@@ -173,7 +173,7 @@ class HashResponder:
             return
         start, end, part_bits = question.numbers
         if not self._store.part_hashes(start, end, part_bits, HASHED_KEYS_MAX, send):
-            send([], messages.OVERLOADED)
+            send([], refusals.OVERLOADED)
 
     def own_parts(self, job: Job, start: int, end: int, part_bits: int) -> list[int]:
         """Waits for this node's hashes of the parts of a range, each of 2^`part_bits` positions, and returns them. The list
@@ -194,9 +194,9 @@ class HashResponder:
         The question may also ask for the records, or only for the slots' Merkle roots. The question is refused if the two
         nodes' topology epochs differ, or if this node cannot list the keys at present.
         """
-        refusal = messages.refuse_epoch(question.epoch, self._topology.epoch)
+        refusal = refusals.refuse_epoch(question.epoch, self._topology.epoch)
         if not refusal and self._holds_up(link.peer):  # R11, R12
-            refusal = messages.OVERLOADED
+            refusal = refusals.OVERLOADED
         if not refusal and question.roots:
             roots = self.roots(*slots_of_range(question.start, question.end))
             self._peers.post(link, encode(DigestsReply(question.id, 0, [], b"", 0, roots=roots)))
@@ -214,13 +214,13 @@ class HashResponder:
                     return
             elif (self._store.cached if question.caches else self._store.digests)(start, end, limit, wanted, send):
                 return
-            refusal = messages.OVERLOADED
+            refusal = refusals.OVERLOADED
         self._peers.post(link, self._encode(DigestsReply(question.id, 0, [], b"", refusal)))
 
     def _send_page(self, link: Link, question: GetDigests, page: list[tuple[bytes, bytes]] | None, end: int) -> None:
-        refusal = messages.refuse_epoch(question.epoch, self._topology.epoch)
+        refusal = refusals.refuse_epoch(question.epoch, self._topology.epoch)
         if page is None or refusal:
-            reply = DigestsReply(question.id, 0, [], b"", refusal or messages.DAMAGED)
+            reply = DigestsReply(question.id, 0, [], b"", refusal or refusals.DAMAGED)
         else:
             row_keys = list(map(itemgetter(0), page))
             records = list(map(itemgetter(1), page))

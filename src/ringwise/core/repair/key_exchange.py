@@ -20,7 +20,7 @@ from ringwise.core.data.keys import extra_room_of, is_memory_row
 from ringwise.core.data.merging import conversion
 from ringwise.core.data.record import CHECKSUM, size_of
 from ringwise.core.local.interface import UNREADABLE
-from ringwise.core.peers import messages
+from ringwise.core.peers import refusals
 from ringwise.core.peers.chunks import Row, encode_offers
 from ringwise.core.repair.comparison import DifferingKey
 from ringwise.core.repair.range_sync import RangeSync
@@ -136,7 +136,7 @@ class KeyExchange:
             return
         self._tally.sent += len(rows)
         for ordinal, refusal in self._remote.write(chunk):
-            if refusal != messages.LACKING:
+            if refusal != refusals.LACKING:
                 raise SyncFailed(reason_of(refusal))
             # A peer that lacks earlier changes of a collection gets them by itself.
             self._leave_out(Reason.STILL_DIFFERS, slots[ordinal : ordinal + 1])

@@ -29,7 +29,8 @@ from ringwise.core.data.plain_records import are_plain, have_own_checksums
 from ringwise.core.data.record import CHECKSUM, is_intact
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.jobs.remote import RemoteFailed
-from ringwise.core.peers.messages import DAMAGED, GROUPS, LEAVES, NOT_READY, OVERLOADED, ROOT, SLOTS, DigestsReply
+from ringwise.core.peers.messages import GROUPS, LEAVES, ROOT, SLOTS, DigestsReply
+from ringwise.core.peers.refusals import DAMAGED, NOT_READY, OVERLOADED
 from ringwise.core.repair import merkle_tree
 from ringwise.core.repair.comparison import Comparison, DifferingKey, Finding
 from ringwise.core.repair.hash_responder import BULK_FRAMES, FOLDED_AT_ONCE, FOLDS_MAX, HashResponder

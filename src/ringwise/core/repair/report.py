@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import Enum
 
-from ringwise.core.peers import messages
+from ringwise.core.peers import refusals
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.repair.tally import RepairTally
 
@@ -26,11 +26,11 @@ class Reason(Enum):
 def reason_of(refusal: int) -> Reason:
     """Returns the reason that an operator is shown when a peer has refused a request of anti-entropy.
 
-    `refusal` is the peer's error code (core/peers/messages.py). It is 0 if the peer's answer did not fit the request.
+    `refusal` is the peer's error code (core/peers/refusals.py). It is 0 if the peer's answer did not fit the request.
     """
-    if refusal in (messages.BEHIND, messages.STALE):
+    if refusal in (refusals.BEHIND, refusals.STALE):
         return Reason.TOPOLOGY_CHANGED
-    return Reason.UNREADABLE if refusal in (0, messages.DAMAGED) else Reason.OVERLOADED
+    return Reason.UNREADABLE if refusal in (0, refusals.DAMAGED) else Reason.OVERLOADED
 
 
 @dataclass(slots=True)

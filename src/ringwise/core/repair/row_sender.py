@@ -19,7 +19,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.row_batch import BatchMaker, RowBatch
 from ringwise.core.local.interface import RowsUnreadable
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.peers import messages
+from ringwise.core.peers import refusals
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import GetRows, NodeId, RowsReply, encode
 from ringwise.core.repair.hash_responder import BULK_FRAMES
@@ -61,12 +61,12 @@ class RowSender:
         """Has a worker make the next batch of rows that a peer asks for, and sends it. The question is refused if the epochs
         differ, or this node cannot read the rows at present.
         """
-        refusal = messages.refuse_epoch(question.epoch, self._topology.epoch)
+        refusal = refusals.refuse_epoch(question.epoch, self._topology.epoch)
         if not refusal and self._holds_up(link.peer):  # R11, R12
-            refusal = messages.OVERLOADED
+            refusal = refusals.OVERLOADED
         maker = None if refusal else self._maker_for(link.peer, question)
         if maker is None:
-            self._refuse(link, question, refusal or messages.OVERLOADED)
+            self._refuse(link, question, refusal or refusals.OVERLOADED)
             return
         rows_max = max(1, min(question.rows_max, BATCH_ROWS_MAX))
         bytes_max = max(1, min(question.bytes_max, self._bytes_max))
@@ -87,7 +87,7 @@ class RowSender:
 
     def _send(self, link: Link, question: GetRows, maker: BatchMaker, batch: RowBatch | BaseException) -> None:
         if isinstance(batch, RowsUnreadable):
-            self._refuse(link, question, messages.DAMAGED)
+            self._refuse(link, question, refusals.DAMAGED)
             return
         if isinstance(batch, BaseException):
             raise batch  # a bug

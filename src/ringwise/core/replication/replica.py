@@ -37,7 +37,7 @@ from ringwise.core.local.eviction import Eviction
 from ringwise.core.local.incoming import successor
 from ringwise.core.local.proposals import has_found
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.peers import messages
+from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.chunks import Chunk, decode_chunk
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, Read, ReadReply, SpareWrite, SyncedWrite, Write, WriteReply
@@ -146,11 +146,11 @@ class Replica:
             return
         if size * rows.SORTED_SHARE >= rows.INDEX_FROM_BYTES and chunk.records and rows.may_be_large(chunk.records):
             chunk = structs.replace(chunk, records=list(map(rows.indexed_if_large, chunk.records)))
-        refusal = messages.STALE if link.peer in self._topology.former else self._refusal(message)
+        refusal = refusals.STALE if link.peer in self._topology.former else self._refusal(message)
         slots = chunk.slots
         row_keys = chunk.row_keys
         if not refusal and row_keys and row_keys[0][:BUCKET_BYTES] not in self._live:
-            refusal = messages.STALE  # T5: the bucket was flushed; all rows of a frame are of one incarnation
+            refusal = refusals.STALE  # T5: the bucket was flushed; all rows of a frame are of one incarnation
         if not refusal and message.owner:
             refusal = self._keep_hints(message, chunk)
         if refusal:
@@ -194,13 +194,13 @@ class Replica:
         row_keys = chunk.row_keys
         if row_keys and is_memory_row(row_keys[0]):  # S7: a hint without a whole record would make owners evict theirs
             if any(self._topology.changed[slot] > message.epoch for slot in chunk.slots):
-                return messages.STALE
+                return refusals.STALE
             if any(len(base) > messages.DIGEST_BYTES for base in chunk.bases):
-                return messages.LACKING
+                return refusals.LACKING
         if owner not in self._topology.members:
-            return messages.STALE  # the owner was replaced (T4), and the coordinator does not know it yet
+            return refusals.STALE  # the owner was replaced (T4), and the coordinator does not know it yet
         if not self._hints.room_for(owner, row_keys):
-            return messages.NO_ROOM
+            return refusals.NO_ROOM
         self._hints.keep(owner, row_keys, True)
         return 0
 
@@ -254,7 +254,7 @@ class Replica:
         effect is the same as if the message had arrived later.
         """
         if not self._loader.has_room_for_pages:
-            self._late_write(link, message).refused.append((ordinal, messages.OVERLOADED))
+            self._late_write(link, message).refused.append((ordinal, refusals.OVERLOADED))
             return
         slot = chunk.slots[ordinal]
         row_key = chunk.row_keys[ordinal]
@@ -288,9 +288,9 @@ class Replica:
         row_key = chunk.row_keys[ordinal]
         record = chunk.records[ordinal]
         if self._store.failed:
-            reply.refused.append((ordinal, messages.NOT_WRITING))
+            reply.refused.append((ordinal, refusals.NOT_WRITING))
         elif row_key[:BUCKET_BYTES] not in self._live or self._topology.changed[slot] > message.epoch:
-            reply.refused.append((ordinal, messages.STALE))
+            reply.refused.append((ordinal, refusals.STALE))
         elif not record and is_whole_slot(row_key):
             self._eviction.evict_slot(row_key[:BUCKET_BYTES], slot, partial(self._written, link, message, ordinal))
         elif (local := self._store.find(slot, row_key)) is None:
@@ -299,7 +299,7 @@ class Replica:
         elif refuses(local, record) and not _is_stub_with_flag(record):
             reply.refused.append((ordinal, self._refuse_ordinary(link, message, slot, row_key, local, record)))
         elif type(message) is messages.Sets and row_key in self._guarded:
-            reply.refused.append((ordinal, messages.LINEARIZABLE))
+            reply.refused.append((ordinal, refusals.LINEARIZABLE))
         elif not local and self._may_lack_evicted_write(link, message, slot, row_key, record):
             # S7: the write is acknowledged but not stored, so that the hint still makes the other owners evict the key.
             return True
@@ -315,14 +315,14 @@ class Replica:
                     link.peer, slot, row_key, lambda state: retry(fetches - 1 if state else 0), is_string=True
                 )
             else:  # it gets the whole string
-                reply.refused.append((ordinal, messages.LACKING))
+                reply.refused.append((ordinal, refusals.LACKING))
         elif collection_sync.is_stub(record):
             if (state := self._catch_up.staged.resolve(row_key, record)) is not None:
                 self._merge(link, slot, row_key, local, state, ordinal, reply)
                 return True
             self._write_large(link, message, chunk, ordinal, local)
         elif self._catch_up.is_backlogged(row_key, local) and deltas.is_delta(record):
-            reply.refused.append((ordinal, messages.LACKING))
+            reply.refused.append((ordinal, refusals.LACKING))
         elif local and record and local[:8] == chunk.bases[ordinal] and not needs_conversion(record):
             # V1: the record was made from this node's own, which was on the disk, so it needs no merge.
             self._incoming.store(slot, row_key, local, record, successor)
@@ -403,12 +403,12 @@ class Replica:
         is an owner, this node keeps a hint, so that the sender gets this node's record later.
         """
         if type(message) in _OF_LINEARIZABLE and needs_conversion(local):
-            return messages.LACKING  # it is this node that has missed the conversion
+            return refusals.LACKING  # it is this node that has missed the conversion
         if not record and is_memory_row(row_key) and needs_conversion(local):
             self._evict_ordinary(slot, row_key, local)
         if self._topology.stores(link.peer, slot):
             self._hints.keep(link.peer, [row_key], False)
-        return messages.LINEARIZABLE
+        return refusals.LINEARIZABLE
 
     def _evict_ordinary(self, slot: int, row_key: bytes, local: bytes) -> None:
         """Evicts an outdated value from `local`, this node's record of a key, but keeps the Paxos promise in that record
@@ -437,13 +437,13 @@ class Replica:
             reply = self._late_write(link, message)
             # V10: it may have voted meanwhile, without this write.
             if needs_conversion(self._store.find(slot, row_key) or b"") and not _is_stub_with_flag(stub):
-                reply.refused.append((ordinal, messages.LINEARIZABLE))
+                reply.refused.append((ordinal, refusals.LINEARIZABLE))
             elif state is not None and collection_sync.has_all(state, stub):
                 reply.ordinals.append(ordinal)
                 if row_key in self._granter.with_sets:
                     self._meet_set(link, message, chunk, ordinal, local, reply)
             else:
-                reply.refused.append((ordinal, messages.LACKING))
+                reply.refused.append((ordinal, refusals.LACKING))
 
         if collection_sync.has_all(local, stub):
             caught_up(local)
@@ -465,7 +465,7 @@ class Replica:
 
         def joined(state: bytes | None) -> None:
             if state is None:
-                self._late_write(link, message).refused.append((ordinal, messages.LACKING))
+                self._late_write(link, message).refused.append((ordinal, refusals.LACKING))
                 return
             # A join that only fills missing changes has the same checksum, and is not stored. So it would look necessary again.
             if (local := self._store.find(slot, row_key)) and local == state:
@@ -579,14 +579,14 @@ class Replica:
         If it accepts the message, it advances this node's hybrid clock to the message's timestamp.
         """
         if message.epoch > self._topology.epoch or not self._topology.formed:
-            return messages.BEHIND
+            return refusals.BEHIND
         if message.stamp < self._clock.floor:
-            return messages.OBSOLETE_FRAME
+            return refusals.OBSOLETE_FRAME
         if self._store.failed:
-            return messages.NOT_WRITING
+            return refusals.NOT_WRITING
         if self._store.is_full:
-            return messages.OVERLOADED
-        return 0 if message.stamp <= self._clock.last or self._shared.observe(message.stamp) else messages.FAR_STAMP
+            return refusals.OVERLOADED
+        return 0 if message.stamp <= self._clock.last or self._shared.observe(message.stamp) else refusals.FAR_STAMP
 
     # -- reads
 
@@ -597,9 +597,9 @@ class Replica:
         """
         # hot path
         self._shared.requests += not message.background
-        refusal = messages.BEHIND if message.epoch > self._topology.epoch else 0
+        refusal = refusals.BEHIND if message.epoch > self._topology.epoch else 0
         if message.row_keys and message.row_keys[0][:BUCKET_BYTES] not in self._live:
-            refusal = refusal or messages.STALE  # T5: the bucket was flushed
+            refusal = refusal or refusals.STALE  # T5: the bucket was flushed
         if refusal:
             refused = [(i, refusal) for i in range(len(message.slots))]
             self._reply(link, ReadReply(message.id, [], [], refused), False)
@@ -651,7 +651,7 @@ class Replica:
                     again()
         unanswered = {*cold, *stale}
         ordinals = [ordinal for ordinal in range(len(message.slots)) if ordinal not in unanswered]
-        refused = [(ordinal, messages.STALE) for ordinal in stale]
+        refused = [(ordinal, refusals.STALE) for ordinal in stale]
         self._reply_in_frames(link, ReadReply(message.id, ordinals, differing, refused, [], pending), message.synced)
 
     def _pending_among(self, row_keys: Sequence[bytes]) -> list[int]:
@@ -689,7 +689,7 @@ class Replica:
         """Compares a record that had to be loaded with the reader's digest, and adds the result to the late reply to the read."""
         reply = self._late_read(link, request_id, synced)
         if row_key[:BUCKET_BYTES] not in self._live:  # flushed during the load
-            reply.refused.append((ordinal, messages.STALE))
+            reply.refused.append((ordinal, refusals.STALE))
             return
         record = self._store.find(slot, row_key)
         assert record is not None
@@ -716,7 +716,7 @@ class Replica:
             if self._loader.has_room_for_pages:
                 self._loader.read_pages(compare, answer)
             else:
-                reply.refused.append((ordinal, messages.OVERLOADED))
+                reply.refused.append((ordinal, refusals.OVERLOADED))
         else:
             answer(None)
 
@@ -788,4 +788,4 @@ def _overwrites(record: bytes, local: bytes) -> bool:
 
 
 def _reason(error: Failure) -> int:
-    return messages.OVERLOADED if isinstance(error, Overloaded) else messages.DAMAGED
+    return refusals.OVERLOADED if isinstance(error, Overloaded) else refusals.DAMAGED

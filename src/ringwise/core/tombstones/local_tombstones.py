@@ -36,7 +36,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.local.interface import DueCallback, DueQuestion, Remains
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.table import DROP_REMOVED, Step
-from ringwise.core.peers import messages
+from ringwise.core.peers import refusals
 from ringwise.core.peers.disk_marks import DiskMarks
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
@@ -460,9 +460,9 @@ class LocalTombstones:
 
         This node agrees if its copy is the same and dead, or if it has no copy.
         """
-        refusal = self._refusal(message.epoch) or (0 if _is_whole(message) else messages.DAMAGED)
+        refusal = self._refusal(message.epoch) or (0 if _is_whole(message) else refusals.DAMAGED)
         if not refusal and len(self._unsynced) >= QUESTIONS_MAX:
-            refusal = messages.OVERLOADED
+            refusal = refusals.OVERLOADED
         if refusal:
             self._peers.post(link, encode(CheckReply(message.id, [], refusal)))
             return
@@ -508,19 +508,19 @@ class LocalTombstones:
         The first owner has already checked that each owner's copy is the same or absent, and that no node is still working
         with an older value.
         """
-        refusal = self._refusal(message.epoch) or (0 if _is_whole(message) else messages.DAMAGED)
+        refusal = self._refusal(message.epoch) or (0 if _is_whole(message) else refusals.DAMAGED)
         if refusal:
             self._peers.post(link, encode(DropReply(message.id, refusal)))
             return
 
         def dropped() -> None:
             kept = self._store.failed or self._shared.keeps_records
-            self._peers.post(link, encode(DropReply(message.id, messages.NOT_WRITING if kept else 0)))
+            self._peers.post(link, encode(DropReply(message.id, refusals.NOT_WRITING if kept else 0)))
 
         self.drop(_records_in(message), message.stamp, dropped)
 
     def _refusal(self, epoch: int) -> int:
-        return messages.refuse_epoch(epoch, self._topology.epoch) or (messages.NOT_WRITING if self._store.failed else 0)
+        return refusals.refuse_epoch(epoch, self._topology.epoch) or (refusals.NOT_WRITING if self._store.failed else 0)
 
 
 def _records_in(message: CheckTombstones | DropTombstones) -> list[DeadRecord]:

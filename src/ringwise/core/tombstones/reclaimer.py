@@ -36,7 +36,7 @@ from ringwise.core.jobs.job import never
 from ringwise.core.jobs.remote import NoAnswer, Remote, RemoteFailed
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.internal_keys import origin_of
-from ringwise.core.peers import messages
+from ringwise.core.peers import refusals
 from ringwise.core.peers.chunks import Row, encode_rows
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
@@ -354,7 +354,7 @@ class Reclaimer:
 
         The message gets no reply if this node refuses its topology epoch. The peer then times out.
         """
-        if message.absent and not messages.refuse_epoch(message.epoch, self._topology.epoch):
+        if message.absent and not refusals.refuse_epoch(message.epoch, self._topology.epoch):
             self._when_quiescent(
                 link.peer, message.id, message.absent, lambda reply: self._peers.post(link, encode(reply))
             )

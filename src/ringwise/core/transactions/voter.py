@@ -18,7 +18,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.fibers import wait
 from ringwise.core.leases.granter import BULK_ID
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.peers import messages
+from ringwise.core.peers import refusals
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import BulkGroup, LockGroups, NodeId, RenewGroups, StepVote, UnlockGroups, encode
@@ -198,7 +198,7 @@ class Voter:
         try:
             vote = self._vote(link.peer, message, only_reads)
         except Failure:  # A record cannot be loaded, so another owner has to vote.
-            vote = StepVote(message.id, messages.OVERLOADED)
+            vote = StepVote(message.id, refusals.OVERLOADED)
         self._loading.discard(message.ballot)
         self._acceptor.tell(vote, lambda told: self._peers.post(link, encode(told)), only_reads, message.is_synced)
 
@@ -209,14 +209,14 @@ class Voter:
         groups = message.groups
         unfit = self.unfit(groups, ballot)
         if self._store.failed and not only_reads:
-            return StepVote(message.id, messages.NOT_WRITING)
+            return StepVote(message.id, refusals.NOT_WRITING)
         if not (groups and ballot in self._loading) or (self._store.is_full and not only_reads):
-            return StepVote(message.id, messages.OVERLOADED)
+            return StepVote(message.id, refusals.OVERLOADED)
         latest = self._topology.moved_last([each.slot for each in groups], message.epoch)
         if refusal := acceptor.refusal(leaseholder, message.epoch, groups[0].name, latest):
             return StepVote(message.id, refusal)
         if unfit:
-            return StepVote(message.id, messages.OUTBID, acceptor.new_ballot(), differing=unfit)
+            return StepVote(message.id, refusals.OUTBID, acceptor.new_ballot(), differing=unfit)
         if not only_reads:
             self._take_all(leaseholder, message)
         return StepVote(message.id)

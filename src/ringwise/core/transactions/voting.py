@@ -28,7 +28,7 @@ from ringwise.core.errors import Busy, Flushed, TooLate, WritesStopped
 from ringwise.core.fibers import Future, wait
 from ringwise.core.local.proposals import withdraw
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.peers import messages
+from ringwise.core.peers import refusals
 from ringwise.core.peers.messages import BulkGroup, LockGroups, NodeId, RenewGroups, StepVote, UnlockGroups, encode
 from ringwise.core.transactions.changes import KEYS_AT_ONCE, Group
 from ringwise.core.transactions.orders import ABORTED, LOST, UNABLE, Conflict, Terms
@@ -323,10 +323,10 @@ class ParticipantVoting:
         is_lost = False
         for voter in voters:
             vote = votes.get(voter)
-            if vote is not None and vote.refused == messages.OUTBID:
+            if vote is not None and vote.refused == refusals.OUTBID:
                 unfit[voter] = vote.differing
             elif vote is None or vote.refused:
-                is_unable = vote is not None and vote.refused == messages.NOT_WRITING
+                is_unable = vote is not None and vote.refused == refusals.NOT_WRITING
                 is_lost = True
                 avoided[voter] = avoided.get(voter, 0) + (UNABLE if is_unable else 1)
                 self._tools.keys.leases.note_slow(voter)

@@ -29,8 +29,8 @@ from ringwise.core.jobs.question import Question
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.large_copy import Unstaged
 from ringwise.core.operations.table import failure_of
-from ringwise.core.peers import messages
 from ringwise.core.peers.messages import AmendStaged, FindStaged, NodeId, StageChunk, StagedReply
+from ringwise.core.peers.refusals import LACKING, NOT_READY
 from ringwise.core.transfer.staged_copies import KEPT_TIMEOUTS, NextChunk, StagedCopies
 
 BUILT_AT_ONCE = 3  # each may have the memory of two runs of a sort. Further copies wait
@@ -168,7 +168,7 @@ class Copying:
         topology = self._topology
         owners = [each for each in topology.sets[topology.owner_set[slot]].writers if each not in topology.former]
         question = FindStaged(self._peers.next_id(), topology.epoch, slot, row_key, stub)
-        self._owners.ask(owners, question, 0.5, lambda answers: then({*answers.values()} == {messages.LACKING}))
+        self._owners.ask(owners, question, 0.5, lambda answers: then({*answers.values()} == {LACKING}))
 
 
 class _Owners:
@@ -213,7 +213,7 @@ class _Owners:
         while not job.wait_until(is_over, min(end_ms, self._now.now_ms + self._peers.timeout_ms)):
             for question in filter(is_awaited, sent):
                 question.send()
-        return {each.peer: messages.NOT_READY if each.reply is None else each.reply.refused for each in questions}
+        return {each.peer: NOT_READY if each.reply is None else each.reply.refused for each in questions}
 
 
 class _Copy:
@@ -292,7 +292,7 @@ class _Copy:
             if not sent.is_last:
                 chunk = self._build_chunk(chunks)
             refusals: Answers = answered.get()
-            if isinstance(sent, Amendment) and messages.LACKING in refusals.values():
+            if isinstance(sent, Amendment) and LACKING in refusals.values():
                 return None
             left = [each for each in left if not refusals[each]]
             if (votes := replicas.votes(left)) < need:

@@ -17,7 +17,7 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, may_have_pages
 from ringwise.core.data.record import CHECKSUM_BYTES, encoded
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.peers import messages
+from ringwise.core.peers import refusals
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Fetch, FetchReply, encode
 
@@ -70,9 +70,9 @@ class FetchResponder:
         """
         slot = message.slot
         row_key = message.row_key
-        refusal = messages.BEHIND if message.epoch > self._topology.epoch else 0
+        refusal = refusals.BEHIND if message.epoch > self._topology.epoch else 0
         if row_key[:BUCKET_BYTES] not in self._live:
-            refusal = refusal or messages.STALE
+            refusal = refusal or refusals.STALE
         if refusal:
             self._reply(link, message, b"", refusal)
             return
@@ -88,7 +88,7 @@ class FetchResponder:
                 return
             del self._supplements[key]
         if local is None:
-            refuse = partial(self._reply, link, message, b"", messages.DAMAGED)
+            refuse = partial(self._reply, link, message, b"", refusals.DAMAGED)
             self._loader.load(slot, row_key, partial(self.serve, link, message), lambda _error: refuse())
         elif local[:CHECKSUM_BYTES] == message.asked[:CHECKSUM_BYTES]:
             self._reply(link, message, b"")
@@ -96,16 +96,16 @@ class FetchResponder:
             try:
                 self._reply(link, message, encoded(local))
             except PageUnreadable:
-                self._reply(link, message, b"", messages.DAMAGED)
+                self._reply(link, message, b"", refusals.DAMAGED)
         elif key in self._in_progress:
-            self._reply(link, message, b"", messages.NOT_READY)
+            self._reply(link, message, b"", refusals.NOT_READY)
         elif self._make_room():
             self._in_progress.add(key)
             job = self._job_for(message, local)
             self._store.compute(job, partial(self._supplement_made, key, local[:CHECKSUM_BYTES]))
-            self._reply(link, message, b"", messages.NOT_READY)
+            self._reply(link, message, b"", refusals.NOT_READY)
         else:
-            self._reply(link, message, b"", messages.OVERLOADED)
+            self._reply(link, message, b"", refusals.OVERLOADED)
 
     def _named_in(self, message: Fetch) -> bytes:
         """Returns the compared state to which the question in `message` refers. Returns b"" if the question is not about

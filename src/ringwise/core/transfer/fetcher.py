@@ -11,7 +11,7 @@ from math import inf
 from ringwise.core.data.record import is_intact
 from ringwise.core.jobs.job import Job
 from ringwise.core.jobs.remote import NoAnswer, RemoteFailed
-from ringwise.core.peers import messages
+from ringwise.core.peers import refusals
 from ringwise.core.peers.messages import Answer, Fetch, FetchReply, Message, NodeId, Read, ReadReply
 
 RETRY_MS_MIN, RETRY_MS = 5.0, 50.0
@@ -47,7 +47,7 @@ class Fetcher:
         is overloaded, or has an older topology than this node. With `survives_loss`, it asks again if a message does not
         come.
         """
-        passing = [messages.NOT_READY, *([messages.OVERLOADED, messages.BEHIND] if waits_for_room else [])]
+        passing = [refusals.NOT_READY, *([refusals.OVERLOADED, refusals.BEHIND] if waits_for_room else [])]
         for tries in range(TRIES_MAX):
             self._job.sleep(min(RETRY_MS, RETRY_MS_MIN * tries))
             try:
@@ -69,7 +69,7 @@ class Fetcher:
             if reply is None:
                 raise NoAnswer
             if pages and reply.size != size:  # The peer makes its answer again.
-                raise RemoteFailed(messages.NOT_READY)
+                raise RemoteFailed(refusals.NOT_READY)
             if reply.refused:
                 raise RemoteFailed(reply.refused)
             pages.append(reply.page)

@@ -23,7 +23,7 @@ from ringwise.core.data.merging import versions
 from ringwise.core.data.record import CHECKSUM, state_of
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.table import MISTAKES, failure_of
-from ringwise.core.peers import messages
+from ringwise.core.peers import refusals
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import AmendStaged, FindStaged, StageChunk, StagedReply, encode
 
@@ -96,11 +96,11 @@ class StagedCopies:
             return
         bucket = self._buckets.get(int.from_bytes(message.row_key[:BUCKET_NUMBER_BYTES]))
         if bucket is None or not bucket.has_pages or message.row_key[:BUCKET_BYTES] not in self._live:
-            reply(messages.STALE)
+            reply(refusals.STALE)
         elif isinstance(message, FindStaged):
             self._find(message, reply)
         elif self._store.failed:
-            reply(messages.NOT_WRITING)
+            reply(refusals.NOT_WRITING)
         else:
             self._take(bucket, message, reply)
 
@@ -112,7 +112,7 @@ class StagedCopies:
             self._copies[actor] = _Copy(bucket, message.slot, message.row_key, bucket.row_key(actor), start)
             self._timer.after(LOOK_MS)
         if (copy := self._copies.get(actor)) is None or message.number > copy.count:
-            reply(messages.LACKING)
+            reply(refusals.LACKING)
             return
         copy.used_ms = self._now.now_ms
         if message.number < copy.count:
@@ -167,7 +167,7 @@ class StagedCopies:
         if isinstance(error, MISTAKES):  # the store reports its own faults
             failure_of(error, self._conditions)
         self._drop(message.actor)
-        reply(messages.DAMAGED)
+        reply(refusals.DAMAGED)
 
     # -- bodies
 
@@ -206,11 +206,11 @@ class StagedCopies:
         stub = message.stub
         if self._store.find(slot, row_key) is None:
             self._loader.load(
-                slot, row_key, partial(self._find, message, reply), lambda _error: reply(messages.DAMAGED)
+                slot, row_key, partial(self._find, message, reply), lambda _error: reply(refusals.DAMAGED)
             )
         else:
             has_it = self.resolve(row_key, stub) or self.has_result(row_key, stub)
-            reply(0 if has_it or self._is_proposed(row_key) else messages.LACKING)
+            reply(0 if has_it or self._is_proposed(row_key) else refusals.LACKING)
 
     def _drop_ended(self) -> float:
         """Drops the staged copies that were placed, or that have been unused for too long. Returns the time of the next check."""

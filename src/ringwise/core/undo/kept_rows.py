@@ -18,7 +18,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.jobs.job import Job
 from ringwise.core.jobs.remote import Remote, RemoteFailed
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.peers import messages
+from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import GetKeptContents, GetKeptRows, KeptContents, KeptRows, encode
 
@@ -70,17 +70,17 @@ class KeptRowSender:
     def send_contents(self, link: Link, question: GetKeptContents) -> None:
         snapshot = self._snapshot_of(question.flush)
         piece = snapshot.contents[question.offset : question.offset + self._config.frame_bytes_max] if snapshot else b""
-        self._peers.post(link, encode(KeptContents(question.id, 0 if snapshot else messages.NOT_READY, piece)))
+        self._peers.post(link, encode(KeptContents(question.id, 0 if snapshot else refusals.NOT_READY, piece)))
 
     def send_rows(self, link: Link, question: GetKeptRows) -> None:
         def send(outcome: tuple[RowBatch, bytes] | BaseException) -> None:
             if isinstance(outcome, BaseException):
-                self._peers.post(link, encode(KeptRows(question.id, messages.DAMAGED, RowBatch(), b"")))
+                self._peers.post(link, encode(KeptRows(question.id, refusals.DAMAGED, RowBatch(), b"")))
             else:
                 self._peers.post(link, encode(KeptRows(question.id, 0, *outcome)))
 
         if (snapshot := self._snapshot_of(question.flush)) is None:
-            self._peers.post(link, encode(KeptRows(question.id, messages.NOT_READY, RowBatch(), b"")))
+            self._peers.post(link, encode(KeptRows(question.id, refusals.NOT_READY, RowBatch(), b"")))
             return
         sections = question.sections[:SECTIONS_AT_ONCE]
         self._store.compute(partial(snapshot.read, sections, question.start, self._config.frame_bytes_max), send)
@@ -124,6 +124,6 @@ def _ask[A: (KeptContents, KeptRows)](
     except RemoteFailed as error:
         raise DonorFailed(donor, "it does not answer the other members") from error
     if reply.refused:
-        is_damaged = reply.refused == messages.DAMAGED
+        is_damaged = reply.refused == refusals.DAMAGED
         raise DonorFailed(donor, "it cannot read its snapshot" if is_damaged else "it has restarted during the undo")
     return reply

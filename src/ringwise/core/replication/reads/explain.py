@@ -18,7 +18,8 @@ from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.jobs.job import Job, never
 from ringwise.core.jobs.question import Question
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.peers.messages import DAMAGED, NodeId, Read, ReadReply
+from ringwise.core.peers.messages import NodeId, Read, ReadReply
+from ringwise.core.peers.refusals import DAMAGED
 
 ANSWERED = "answered"
 DOWN = "down"

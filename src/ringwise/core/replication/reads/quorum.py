@@ -31,7 +31,7 @@ from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.peers import messages
+from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.batch import AWAITS_LOG, picker
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, ReadReply, encode
@@ -370,7 +370,7 @@ class ReadQuorum:
         if message.refused:
             reasons = {reason for _, reason in message.refused}
             sync_topology(self._peers, self._topology, link, reasons)
-            if messages.BEHIND in reasons:  # it gets the topology, and then the request again
+            if refusals.BEHIND in reasons:  # it gets the topology, and then the request again
                 self._peers.ask(peer, request, self._frame(request))
                 return
         if message.ordinals or not message.refused:
@@ -388,7 +388,7 @@ class ReadQuorum:
                 self._count_beside_owner(batch, fresh)
         if message.refused:
             self._peers.answered(peer, request.id)
-            stale = {i for i, reason in message.refused if reason == messages.STALE}
+            stale = {i for i, reason in message.refused if reason == refusals.STALE}
             # These reads begin again when the peer's newer topology is here.
             request.missing = stale.intersection(request.unanswered)
             if not request.missing:
@@ -522,7 +522,7 @@ class ReadQuorum:
             return
         (request.batch.fetching or {}).pop((ordinal, link.peer), None)
         if record is None:
-            self._receive_records(request, link, ReadReply(request.id, [], [], [(ordinal, messages.DAMAGED)]))
+            self._receive_records(request, link, ReadReply(request.id, [], [], [(ordinal, refusals.DAMAGED)]))
         else:
             self._receive_records(request, link, ReadReply(request.id, [ordinal], [(ordinal, record)], []))
 

@@ -29,7 +29,7 @@ from ringwise.core.leases.granter import Granter
 from ringwise.core.local.proposals import has_found
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.table import READ_LATEST, Step
-from ringwise.core.peers import messages
+from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.batch import AWAITS_LOG, picker
 from ringwise.core.peers.chunks import encode_chunk, encode_offers, encode_rows
 from ringwise.core.peers.link import Link
@@ -499,28 +499,28 @@ class WriteQuorum:
         refused = [(request.ordinals[at], reason) for at, reason in message.refused]
         reasons = {reason for _, reason in refused}
         sync_topology(self._peers, self._topology, link, reasons)
-        if messages.BEHIND in reasons:  # it gets the topology, and then the request again
+        if refusals.BEHIND in reasons:  # it gets the topology, and then the request again
             if not self._ask(request):
                 self.lost(request)
             return
-        if messages.NO_ROOM in reasons:
+        if refusals.NO_ROOM in reasons:
             self._fallbacks.refused(peer)
             self._peers.answered(peer, request.id)
             self.lost(request)
             return
         if message.ordinals:
             self.acknowledged(request, message)
-        if messages.LACKING in reasons and request in batch.pending and not (batch.in_pages or request.is_far_behind):
+        if refusals.LACKING in reasons and request in batch.pending and not (batch.in_pages or request.is_far_behind):
             request.is_far_behind = True  # it fetches the rest in pages, and takes the new changes alone meanwhile
             if self._ask(request):
                 return
         batch.note_lack(request.owner)
-        linearizable = [ordinal for ordinal, reason in refused if reason == messages.LINEARIZABLE]
+        linearizable = [ordinal for ordinal, reason in refused if reason == refusals.LINEARIZABLE]
         if linearizable and request in batch.pending:
             request.count_answer(self._peers, linearizable)
             self._make_steps(batch, linearizable)
         is_void = self._me in self._topology.former or batch.prefix not in self._live
-        is_stale = messages.STALE in reasons and not is_void
+        is_stale = refusals.STALE in reasons and not is_void
         if is_stale and request in batch.pending and batch.epoch == self._topology.epoch:
             self._peers.answered(peer, request.id)
             self._stale[request] = request  # until the newer topology is here
@@ -529,7 +529,7 @@ class WriteQuorum:
         if request in batch.pending:
             missed = request.count_answer(self._peers, [ordinal for ordinal, _ in refused])
             # Other nodes would refuse a stamp that is too far ahead, too. And `move` has sent stale writes again.
-            whole = len(missed) == len(request.ordinals) and messages.FAR_STAMP not in reasons and not is_stale
+            whole = len(missed) == len(request.ordinals) and refusals.FAR_STAMP not in reasons and not is_stale
             self._missed(request, None if whole else missed)
         self.fail_hopeless(batch)
 
