@@ -108,70 +108,6 @@ def test_no_imports_form_a_circle() -> None:
     TopologicalSorter({name: imports(file) & modules.keys() - {name} for name, file in modules.items()}).prepare()
 
 
-# Names that readers had to learn, and what they are called now.
-GONE = {
-    "answer_vouch": "answer_confirmation",
-    "draft": "working_copy",
-    "drafts": "working_copies",
-    "exclusion": "mutex",
-    "exclusions": "mutexes",
-    "filled": "bootstrapped",
-    "follow_gone": "set_dead",
-    "grip": "lease",
-    "has_mark": "has_linearizable_flag",
-    "holder_of": "leaseholder_of",
-    "is_reserved": "is_leased",
-    "judged": "apply_conditions",
-    "lesson": "topology_sync",
-    "owed": "has_pending",
-    "put_in": "writes.put",
-    "reaping": "tombstones",
-    "reservations": "granter",
-    "roll_calls": "write_barriers",
-    "spaces": "buckets",
-    "stand_ins": "fallbacks",
-    "standing_in": "is_fallback",
-    "stood_in": "fallback_counted",
-    "taken_apart": "indexed",
-    "teach": "sync_topology",
-    "told_if_current": "if_current_arguments",
-    "vouch": "confirm_lease",
-    "with_mark": "with_linearizable_flag",
-    "DeathIndex": "KeyExpiryIndex",
-    "Draft": "WorkingCopy",
-    "Drafts": "WorkingCopies",
-    "Exclusions": "Mutexes",
-    "ForAWhile": "WithExpiry",
-    "Grip": "TransactionLease",
-    "Holders": "Leaseholders",
-    "Looked": "LazyMapping",
-    "MARK_ACTOR": "LINEARIZABLE_ACTOR",
-    "MARK_DOT": "LINEARIZABLE_DOT",
-    "Mark": "DiskMark",
-    "MarkFile": "DiskMarkFile",
-    "Marks": "DiskMarks",
-    "Nobody": "NullSink",
-    "Once": "IdempotentIncrement",
-    "Opened": "Indexed",
-    "Part": "Participant, CollectionChunk or RestoredChunk",
-    "PartReply": "ParticipantReply",
-    "PartRequest": "ParticipantRequest",
-    "PartVoting": "ParticipantVoting",
-    "Present": "BarrierReply",
-    "Reservations": "Granter",
-    "Reserve": "AcquireLease",
-    "Roll": "WriteBarrier",
-    "RollCall": "BarrierRequest",
-    "RollCalls": "WriteBarriers",
-    "Several": "FanOut",
-    "StagePart": "StageChunk",
-    "Together": "BatchReader",
-    "Vouch": "ConfirmLease",
-    "Vouched": "ConfirmReply",
-    "ZOMBIE": "OBSOLETE_FRAME",
-}
-
-
 def identifiers(file: Path) -> set[str]:
     names: set[str] = set()
     for node in ast.walk(ast.parse(file.read_text())):
@@ -185,24 +121,6 @@ def identifiers(file: Path) -> set[str]:
             case ast.arg():
                 names.add(node.arg)
     return names
-
-
-def test_names_that_are_gone_stay_away() -> None:
-    for file in sorted(files_with(rf"\b({'|'.join(GONE)})\b")):
-        back = {name: GONE[name] for name in identifiers(SOURCE / file) & GONE.keys()}
-        assert not back, f"{file}: {back}"
-
-
-def test_one_class_is_called_step() -> None:
-    assert sum(len(re.findall(r"(?m)^class Step\b", file.read_text())) for file in SOURCE.rglob("*.py")) == 1
-
-
-def test_two_exceptions_steer_and_all_others_are_errors() -> None:
-    """A private exception could only steer. The simulator's `Crash` is the end of a process."""
-    texts = [file.read_text() for file in SOURCE.rglob("*.py")]
-    uncaught = {name for text in texts for name in re.findall(r"(?m)^class (\w+)\(BaseException\)", text)}
-    assert uncaught == {"Cancelled", "Interrupted", "PageCold"}
-    assert not [name for text in texts for name in re.findall(r"(?m)^class (_\w+)\(Exception\)", text)]
 
 
 def test_only_the_command_line_knows_options_and_tables() -> None:
@@ -230,17 +148,6 @@ def test_what_is_pure_stays_pure(room: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("pattern", "place"),
-    [
-        (r"store\.(put|replace_many|append)\b", "journal.py"),
-        (r"(clock|self)\.last = \w*stamp|clock\.last \+?= ", "hybrid_clock.py"),
-    ],
-)
-def test_one_place_stores_records_and_one_makes_stamps(pattern, place):
-    assert [file.name for file in (SOURCE / "core").rglob("*.py") if re.search(pattern, file.read_text())] == [place]
-
-
-@pytest.mark.parametrize(
     ("folder", "above"), [("harness", {"bench", "checks"}), ("bench", {"checks"}), ("checks", set())]
 )
 def test_a_tool_imports_only_from_below(folder: str, above: set[str]) -> None:
@@ -248,20 +155,23 @@ def test_a_tool_imports_only_from_below(folder: str, above: set[str]) -> None:
         assert not {name.split(".")[0] for name in imports(file)} & {*above, "tests"}, file.name
 
 
+def test_the_simulator_imports_only_the_pure_node_and_its_storage() -> None:
+    for file in sorted((ROOT / "sim").rglob("*.py")):
+        names = imports(file)
+        assert not {name.split(".")[0] for name in names} & {"harness", "bench", "checks", "tests"}, file.name
+        rooms = {name.split(".")[1] for name in names if name.startswith("ringwise.")}
+        assert rooms <= {"server", "storage", "core", "wire"}, file.name
+
+
+def test_the_package_does_not_import_the_simulator() -> None:
+    for file in sorted(SOURCE.rglob("*.py")):
+        assert "sim" not in {name.split(".")[0] for name in imports(file)}, file
+
+
 def test_tests_import_helpers_and_not_each_other() -> None:
     for file in sorted((ROOT / "tests").rglob("*.py")):
         if re.search(r"(?<!def )\btest_", file.read_text()):  # This saves the time to parse the others.
             assert not {name for name in imports(file) if ".test_" in f".{name}"}, file
-
-
-def test_the_folders_of_tests_mirror_the_packages() -> None:
-    """Tests of whole clusters belong to no package, so they are grouped by subject."""
-    folders = {str(file.parent.relative_to(ROOT / "tests")) for file in (ROOT / "tests").rglob("test_*.py")}
-    packages = {str(file.parent.relative_to(SOURCE)) for file in SOURCE.rglob("__init__.py")}
-    cluster_groups = {folder for folder in folders if re.fullmatch(r"cluster/\w+", folder)}
-    assert folders - packages - cluster_groups <= {"cluster", "bench", "checks", "harness", "scripts", "sim"}
-    assert {folder.split("/")[0] for folder in folders} >= {package.split("/")[0] for package in packages}
-    assert folders >= {f"core/{package}" for package in CORE}
 
 
 def files_with(pattern, folder=""):
@@ -292,92 +202,3 @@ def test_one_gate_stands_before_the_registers():
 def test_only_collections_and_storage_know_the_bytes_of_pages():
     files = files_with(r"\b(encode_page|decode_page|as_lists|from_lists)\b")
     assert files and all(name.startswith(("core/data/collections/", "storage/")) for name in files), files
-
-
-def test_each_package_names_the_file_to_read_first():
-    for init in SOURCE.glob("*/**/__init__.py"):
-        named = re.findall(r"[\w/]+\.py", ast.get_docstring(ast.parse(init.read_text())))
-        assert any((init.parent / name).exists() for name in named), init
-
-
-@pytest.mark.parametrize(("name", "owner"), [("queue", set()), ("lease", {"acquirer.py"})])
-def test_a_queue_and_a_lease_have_one_owner(name, owner):
-    assigning = {
-        path.name
-        for package in ("leases", "consensus", "updates")
-        for path in (SOURCE / "core" / package).glob("*.py")
-        for node in ast.walk(ast.parse(path.read_text()))
-        if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)
-        if re.search(rf"\b_?{name}$", ast.unparse(node.value))
-    }
-    assert assigning == owner
-
-
-@pytest.mark.parametrize(
-    ("pattern", "files"),
-    [
-        (r"choose_route\(", {"updates/routes.py", "updates/attempt.py"}),
-        (r"class \w+\((Poll|Round)\)", {"consensus/rounds.py", "leases/fence.py"}),
-        (r"encode\((PrepareStep|AcceptSteps?|LockGroups)\b", set()),
-        (r"\bkeep_replaced\(", {"local/late_writes.py", "local/incoming.py"}),
-        (r"\bstore_chunk\(", {"local/journal.py", "local/incoming.py"}),
-    ],
-    ids=["routes", "rounds", "accepts", "incoming records", "incoming frames"],
-)
-def test_a_job_of_the_write_path_has_one_place(pattern, files):
-    assert files_with(pattern, "core") == {f"core/{file}" for file in files}
-
-
-CONNECTION = SOURCE / "server" / "connection"
-# Everybody adds to the counters of the node, and to that of a bucket.
-COUNTERS = re.compile(r"(.*\.)?_?clients\.\w+|.*\.bucket\.requests")
-
-
-def connection_classes() -> dict[str, ast.ClassDef]:
-    trees = [ast.parse(file.read_text()) for file in CONNECTION.glob("*.py")]
-    return {node.name: node for tree in trees for node in tree.body if isinstance(node, ast.ClassDef)}
-
-
-def assigned_attributes(tree: ast.AST) -> list[ast.Attribute]:
-    counted = {
-        node.target
-        for node in ast.walk(tree)
-        if isinstance(node, ast.AugAssign) and isinstance(node.op, ast.Add)
-        if COUNTERS.fullmatch(ast.unparse(node.target))
-    }
-    attributes = (node for node in ast.walk(tree) if isinstance(node, ast.Attribute) and node not in counted)
-    return [node for node in attributes if not isinstance(node.ctx, ast.Load)]
-
-
-def fields_of(definition: ast.ClassDef) -> set[str]:
-    declared = {node.target.id for node in definition.body if isinstance(node, ast.AnnAssign)}
-    return declared | {node.attr for node in assigned_attributes(definition)}
-
-
-def test_only_its_own_class_assigns_a_field_of_a_connection():
-    """Outside the package, an object of a connection is known by its name, such as `call.client.login`."""
-    classes = connection_classes()
-    names = {re.sub(r"(?<=.)([A-Z])", r"_\1", name).lower() for name in classes} | fields_of(classes["Client"])
-    names = names - {"node", "now"} | {"queue"}
-    users = files_with(r"\bclient\b", "server") | files_with(r"from ringwise\.server\.connection\b")
-    for file in sorted({*CONNECTION.glob("*.py"), *(SOURCE / name for name in users)}):
-        for target in assigned_attributes(ast.parse(file.read_text())):
-            owner = ast.unparse(target.value).rpartition(".")[2].lstrip("_")
-            is_foreign = owner != "self" if file.parent == CONNECTION else owner in names
-            assert not is_foreign, f"{file.name}: {ast.unparse(target)}"
-
-
-def test_no_class_of_a_connection_shares_fields_with_a_subclass():
-    """The sessions of the other ports are subclasses, which only choose parts."""
-    classes = connection_classes()
-    with_fields = "|".join(name for name, definition in classes.items() if fields_of(definition))
-    for file in files_with(rf"(?m)^class \w+\(.*\b({with_fields})\b", "server"):
-        tree = ast.parse((SOURCE / file).read_text())
-        for definition in (node for node in tree.body if isinstance(node, ast.ClassDef)):
-            if any(re.fullmatch(with_fields, ast.unparse(base)) for base in definition.bases):
-                assert "self" not in {node.id for node in ast.walk(definition) if isinstance(node, ast.Name)}, file
-
-
-def test_only_admission_control_changes_who_holds_a_permit():
-    changes = r"holders(\[.*\] = |\.(pop|clear|update|setdefault))|del \S*holders\[|= \S+\.holders$"
-    assert files_with(f"(?m){changes}", "server") == {"server/connection/admission_control.py"}

@@ -1,4 +1,4 @@
-"""Follows the remedies of conditions that real processes show only on a bad disk, or after a bug (tests/remedies.toml)."""
+"""Follows the remedies of conditions that real processes show only on a bad disk, or after a bug."""
 
 import pytest
 from tests.core.nodes import Heard

@@ -6,7 +6,6 @@ import json
 import re
 import shutil
 import subprocess
-import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -83,9 +82,7 @@ def test_the_dashboard_and_the_alerts_use_only_metrics_that_a_node_has(families:
                 assert label in labels, expression
                 values_of_label = {each.get(label, "") for each in samples[name]}
                 if (name, label) == ("ringwise_condition", "name"):  # A node shows only the conditions that it has now.
-                    values_of_label = set(
-                        tomllib.loads((DEPLOY.parent / "tests/remedies.toml").read_text())["followed"]
-                    )
+                    values_of_label = _conditions()
                 if label not in ("instance", "job"):
                     assert all(value in values_of_label for value in pattern.split("|")), (operator, expression)
 
@@ -103,6 +100,11 @@ def test_every_expression_of_the_dashboard_is_promql(tmp_path: Path) -> None:
 
 def test_the_page_is_what_a_node_serves(scraped: str) -> None:
     assert (ROOT / "docs" / "reference" / "metrics.md").read_text() == metrics_page(scraped), "run: make docs"
+
+
+def _conditions() -> set[str]:
+    source = "".join(file.read_text() for file in (ROOT / "src").rglob("*.py"))
+    return set(re.findall(r'onditions\.set\(\s*"(\w+)"', source))
 
 
 def _rules() -> list[dict[str, Any]]:

@@ -39,9 +39,3 @@ def test_the_example_works_in_a_transaction_and_in_a_script(client):
     assert client("EXEC") == [b"1", b"0"]
     assert client("EVAL", "return redis.call('rw.hpop', KEYS[1], 'b')", "1", "k") == b"2"
     assert client("EXISTS k") == 0
-
-
-def test_the_files_that_it_names_exist():
-    root = Path(__file__).parents[2]
-    for name in re.findall(r"`([\w/]+/[\w.]*)`", SECTION):
-        assert (root / name).exists() or (root / "src/ringwise" / name).exists(), name

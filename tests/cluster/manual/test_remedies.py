@@ -1,4 +1,4 @@
-"""Does what `ringwise status` and refusals to start say, until the cluster is healthy (tests/remedies.toml)."""
+"""Does what `ringwise status` and refusals to start say, until the cluster is healthy."""
 
 import errno
 import json

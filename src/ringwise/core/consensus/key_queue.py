@@ -4,7 +4,7 @@
        ▲                                 │
        └──── the attempt begins again ◀──┘
 
-Invariant (tests/test_house.py): only its own methods change a queue.
+Invariant: only its own methods change a queue.
 """
 
 from __future__ import annotations
