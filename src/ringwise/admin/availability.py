@@ -42,9 +42,7 @@ class Verdict(NamedTuple):
 
 
 class Availability:
-    """Computes what the clients of the node `me` can do. That node reaches the members `up`, of which the `writers` take
-    writes.
-    """
+    """What the clients of the node `me` can do. That node reaches the members `up`, of which the `writers` take writes."""
 
     def __init__(self, document: Document, me: NodeId, up: Set[NodeId], writers: Set[NodeId]) -> None:
         self._document = document
@@ -61,9 +59,7 @@ class Availability:
         return Shares(*(sum(count for can, count in able if can[kind]) / len(slots) for kind in range(3)))
 
     def _can(self, number: int, level: Level) -> tuple[bool, bool, bool]:
-        """Returns whether clients can read, update and SET, at this level, the keys of the set of owners that has this
-        `number`.
-        """
+        """Returns whether clients can read, update and SET the keys of the set of owners with this `number`."""
         topology = self._topology
         read, write = (
             topology.reachable(number, scope, self._up.__contains__)
@@ -78,10 +74,7 @@ class Availability:
         return reads, reads and sets and writers > 0, sets
 
     def _fallbacks(self, level: Level, replicas: Replicas, nodes: Set[NodeId]) -> int:
-        """Returns how many of `nodes` can stand in as fallbacks for the owners in `replicas`. Each machine counts once.
-
-        The result is 0 unless the level is sloppy.
-        """
+        """Returns how many of `nodes` can stand in for the owners in `replicas`. Each machine counts once."""
         if not level.sloppy:
             return 0
         topology = self._topology
@@ -96,9 +89,7 @@ class Availability:
         return len(able - {domain(owner) for owner in replicas.serving if owner in nodes})
 
     def verdict(self, default: Level) -> Verdict:
-        """Returns what clients can do now, as a headline with details for the live page. `default` is the node's default
-        consistency level.
-        """
+        """Returns what clients can do now, as a headline with details. `default` is the node's default level."""
         usual = self.shares(default)
         weakest = self.shares(ONE)
         buckets = self._buckets(default, usual)
@@ -121,11 +112,7 @@ class Availability:
         return Verdict(tone, text, " ".join(details))
 
     def _buckets(self, default: Level, usual: Shares) -> list[str]:
-        """Returns a sentence for each bucket that is not fully available, and whose availability differs from the `usual`
-        one.
-
-        A bucket can differ because it has its own consistency level or its own owners.
-        """
+        """Returns a sentence for each bucket that is neither fully available, nor as available as the `usual` ones."""
         of_cluster = LOCAL_QUORUM if self._topology.spans_datacenters else QUORUM
         known = {(default, range(SLOTS)): usual}
         sentences = []
@@ -152,7 +139,5 @@ def _phrase(shares: Shares) -> str:
 
 
 def _keys(share: float) -> str:
-    """Returns a share of the keys in words, such as "70% of the keys". It rounds down, so that a few missing keys do not
-    become 100%.
-    """
+    """Returns a share in words, such as "70% of the keys". It rounds down, so that a few missing keys do not become 100%."""
     return "all keys" if share == 1 else f"{floor(100 * share) or 'under 1'}% of the keys"

@@ -33,7 +33,7 @@ Paths: TypeAlias = Mapping[NodeId, Collection[Path]]  # It has the files that ar
 
 
 class Attempt(NamedTuple):
-    """Is one attempt to read a task, whose files are on this machine."""
+    """One attempt to read a task, whose files are on this machine."""
 
     task: Task
     avoided: frozenset[NodeId]  # Earlier attempts have found damage in these snapshots.
@@ -72,17 +72,13 @@ class AttemptReader:
 
 
 class BackupDonor:
-    """Supplies the rows of a backup to a restore, and fetches the backup's remote files while they are needed.
-
-    A *task* is the rows of some buckets in some slots, which are restored as one unit. The methods raise StorageError,
-    PageUnreadable, OSError, and StoreError for S3.
+    """Supplies the rows of a backup to a restore, and fetches its remote files while they are needed. The methods raise
+    StorageError, PageUnreadable, OSError, and StoreError for S3.
     """
 
     def __init__(self, backup: Backup, remote: Mapping[Path, RemoteFile], room_bytes: int) -> None:
-        """Checks that no snapshot lacks an SSTable.
-
-        `remote` has the files that are not on this machine, by the paths that they get here. About `room_bytes` of them are
-        kept.
+        """Checks that no snapshot lacks an SSTable. `remote` has the files that are not on this machine, by the paths that they
+        get here. About `room_bytes` of them are kept.
         """
         self.backup = backup
         sizes: defaultdict[Path, dict[Path, int]] = defaultdict(dict)  # by snapshot
@@ -93,9 +89,8 @@ class BackupDonor:
         self._has_remote_files = bool(remote)
 
     def verify(self, node: NodeId, show: Callable[[int], None]) -> None:
-        """Reads and checks the whole snapshot of a node, and calls `show` with each slot that it reaches.
-
-        Afterwards the snapshot's manifest in memory has a table of contents, even if the release that wrote it made none.
+        """Checks the whole snapshot of a node, and calls `show` with each slot that it reaches. Afterwards its manifest in memory
+        has a table of contents, even if the release that wrote it made none.
         """
         with self._present({node: self.files[node].paths}):
             self.backup.snapshots[node].verify(show)
@@ -110,9 +105,7 @@ class BackupDonor:
         return unsettled_in(self.backup, hints, self._record_of)
 
     def expect(self, tasks: Sequence[Task]) -> None:
-        """Announces the tasks that `batches` will get, so that their files are kept. The position of a task in the list is
-        its number.
-        """
+        """Announces the tasks that `batches` will get, so that their files are kept. A task's number is its index here."""
         for number, task in enumerate(tasks if self._has_remote_files else ()):
             self._fetched.expect(number, _all_of(self._paths_for(task.slots, task.buckets)))
 
@@ -172,19 +165,14 @@ class BackupDonor:
 
     @contextmanager
     def _present(self, paths: Paths, number: int | None = None) -> Iterator[None]:
-        """Fetches these files if they are remote, and keeps them on this machine during the `with` block.
-
-        `number` is the number under which this use was announced to `FetchedFiles.expect`.
-        """
+        """Keeps these files on this machine during the block. `FetchedFiles.expect` has announced this use as `number`."""
         with self._fetched.held(_all_of(paths), number):
             if damage := self._fetch(paths):
                 raise BackupUnusable(". ".join(damage.values()))
             yield
 
     def _fetch(self, paths: Paths) -> dict[NodeId, str]:
-        """Fetches files for which the caller has reserved room (`FetchedFiles.held`). Returns, for each node whose snapshot
-        has an unusable file among them, the text of the error.
-        """
+        """Fetches files for which `FetchedFiles.held` has reserved room. Returns the errors by the node of their snapshot."""
         with ThreadPoolExecutor(FETCHED_AT_ONCE) as pool:
             fetches = [(node, pool.submit(self._fetched.fetch, path)) for node in paths for path in paths[node]]
         damage = {}

@@ -11,10 +11,7 @@ from ringwise.admin.node_client import DECISION_TIMEOUT_S, CallError, NodeClient
 
 
 def with_usage(node: NodeClient, buckets: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Returns the descriptions of the buckets, each extended by its numbers of keys, bytes and requests.
-
-    The requests are summed over all nodes that answer, since the start of each.
-    """
+    """Adds keys, bytes and requests to the description of each bucket. Requests count since the start of each node."""
     usage = {each["bucket"]: each for each in node.json("RW.BUCKET", "USAGE", timeout_s=DECISION_TIMEOUT_S)}
 
     def ask(address: str) -> Any:

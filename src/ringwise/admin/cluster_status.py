@@ -154,20 +154,12 @@ class ClusterStatus:
 
 
 def cluster_status(node: NodeClient) -> ClusterStatus:
-    """Asks a node for the members, asks each member for its own state, and returns the state of the whole cluster.
-
-    Raises UnreachableError or NodeError if the first node cannot be asked.
-    """
+    """Asks a node for the members, and each member for its own state. Raises CallError if the first node cannot be asked."""
     return survey(node)[0]
 
 
 def survey(node: NodeClient) -> tuple[ClusterStatus, dict[str, dict[str, str]]]:
-    """Asks a node for the members, and each member for its INFO. Returns the state of the cluster, and each member's INFO by
-    its id.
-
-    The INFO of a member that does not answer is empty. Raises UnreachableError or NodeError if the first node cannot be
-    asked.
-    """
+    """Does what `cluster_status` does, and also returns each member's INFO by its id, which is empty without an answer."""
     info = node.info()
     settings = node.json("CONFIG", "GET", "rw.replicas")
     lines = node.json("CLUSTER", "NODES") if int(info["epoch"]) else ""
@@ -209,9 +201,7 @@ def _update_links(members: list[MemberStatus], lines: str) -> None:
 
 
 def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
-    """Adds to `cluster` what the reply to RW.MEMBERS STATUS tells: the change under way, any outage, and each member's slots
-    and location.
-    """
+    """Adds the reply to RW.MEMBERS STATUS: the change under way, any outage, and each member's slots and location."""
     cluster.change = change_status(reply)
     if cluster.change is not None:
         percents = {member.name: member.fill_percent for member in cluster.members if member.filling}
@@ -254,9 +244,7 @@ def change_status(reply: dict[str, Any]) -> ChangeStatus | None:
 
 
 def _listed(line: str) -> MemberStatus:
-    """Returns a member's status as far as its line in CLUSTER NODES tells it: its id, address and peer port, and whether it
-    is linked or suspected.
-    """
+    """Returns a member's status as far as its line in CLUSTER NODES tells it."""
     fields = line.split(" ")
     address, _, peer_port = fields[1].partition("@")
     linked = fields[7] == "connected"
@@ -265,10 +253,8 @@ def _listed(line: str) -> MemberStatus:
 
 
 def _member_status(node: NodeClient, known: dict[str, str], line: str) -> tuple[MemberStatus, dict[str, str]]:
-    """Asks the member in a line of CLUSTER NODES for its INFO, and returns the member's status and that INFO, which is empty
-    without an answer.
-
-    `node` is the node that listed the member, and `known` is that node's INFO.
+    """Asks the member in a line of CLUSTER NODES, and returns its status and its INFO, which is empty without an answer. `node`
+    has listed the member, and `known` is the INFO of `node`.
     """
     member = _listed(line)
     member.address = known.get(f"address_{member.id}", member.own_address)
@@ -304,15 +290,12 @@ def _member_status(node: NodeClient, known: dict[str, str], line: str) -> tuple[
 
 
 def _fields_with(prefix: str, info: dict[str, str]) -> dict[str, str]:
-    """Returns the fields whose names begin with the prefix, by the rest of their names."""
     return {name.removeprefix(prefix): text for name, text in info.items() if name.startswith(prefix)}
 
 
 def _ask(node: NodeClient, member: MemberStatus, known: dict[str, str]) -> dict[str, str]:
-    """Returns the INFO of a member, or an empty dict if it gives none. The reason for a failure is noted in `member`.
-
-    An answer counts only if it has the member's id. `known` is the INFO of `node`, and is used if the member is that very
-    node and its own address fails.
+    """Returns the INFO of a member, or notes in `member` why it gives none. An answer counts only if it has the member's id.
+    `known` is the INFO of `node`, and is used if the member is that very node and its own address fails.
     """
     # Only its own port reaches it for certain, but a firewall may let through only the one that most clients use.
     for address in dict.fromkeys((member.own_address, member.address) if member.linked else (member.own_address,)):
@@ -348,10 +331,7 @@ def _refusals(info: dict[str, str]) -> dict[str, dict[str, int]]:
 
 
 def _attention(cluster: ClusterStatus, info: dict[str, str]) -> list[str]:
-    """Returns the lines that `status` prints after "attention:", one for each thing that is wrong in the cluster.
-
-    `info` is the INFO of the node that was asked.
-    """
+    """Returns a line for each thing that is wrong in the cluster. `info` is the INFO of the node that was asked."""
     lines = []
     if not cluster.members:
         lines.append(f"the node is in no cluster yet: {info.get('join_refused', 'its log says what it waits for')}")
@@ -402,9 +382,7 @@ def _notes(cluster: ClusterStatus) -> list[str]:
 
 
 def shared_machines(members: list[MemberStatus]) -> dict[str, list[MemberStatus]]:
-    """Returns the members by machine, for each machine that has several members and is not the only machine of its data
-    centre.
-    """
+    """Returns the members of each machine that has several, and is not the only machine of its data centre."""
     machines: dict[str, list[MemberStatus]] = {}
     for member in members:
         machines.setdefault(member.machine, []).append(member)
@@ -413,9 +391,7 @@ def shared_machines(members: list[MemberStatus]) -> dict[str, list[MemberStatus]
 
 
 def _machine_warnings(cluster: ClusterStatus, machine: str, members: list[MemberStatus]) -> list[str]:
-    """Returns the warnings about the members of one machine. If all are in the same state, the warnings name the machine
-    instead of each member.
-    """
+    """Returns the warnings about the members of one machine. If all are in the same state, these name only the machine."""
     name = f"machine {machine} ({', '.join(each.name for each in members)})"
     # On an empty disk, only the first process runs until it is a member. So it speaks for the others.
     first = max(members, key=lambda each: bool(each.in_its_place))
@@ -427,9 +403,7 @@ def _machine_warnings(cluster: ClusterStatus, machine: str, members: list[Member
 
 
 def _member_warnings(cluster: ClusterStatus, member: MemberStatus, name: str = "") -> list[str]:
-    """Returns the lines that say what is wrong with a member, if anything. `name` replaces the member's name if the lines are
-    about its whole machine.
-    """
+    """Returns the lines that say what is wrong with a member. `name` replaces its name if they are about its whole machine."""
     name = name or member.name or member.address
     lines = []
     if member.is_out_of_reach:
@@ -483,10 +457,8 @@ def state_of(member: MemberStatus) -> str:
 
 
 def _conditions(members: list[MemberStatus]) -> list[str]:
-    """Returns a line for each distinct condition (a problem that a member reports), with the names of the members that report
-    it.
-
-    It leaves out that a node was refused if that is an empty node at a member's address, which has a warning already.
+    """Returns a line for each distinct condition, with the names of the members that report it. It leaves out the refusal of an
+    empty node at a member's address, which has a warning already.
     """
     explained = [f":{member.peer_port}, " for member in members if member.in_its_place == EMPTY]
     names: dict[str, list[str]] = {}

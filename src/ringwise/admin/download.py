@@ -39,11 +39,7 @@ class Download:
         self._snapshots: list[Path] = []  # on this machine; they count after `finish`
 
     def to_directory(self, member: Member, files: Sequence[SnapshotFile], directory: Path, show: Progress) -> int:
-        """Saves a member's snapshot in a directory of backups. Returns the size of the files that the member's last snapshot
-        there lacks.
-
-        The new snapshot counts only after `finish`.
-        """
+        """Saves a member's snapshot, which counts after `finish`. Returns the bytes that its last snapshot there lacks."""
         snapshot, previous = begin_snapshot(directory, self._backup, member.name, member.id)
         try:
             for file, pieces in self._files(member, files, show):
@@ -60,9 +56,7 @@ class Download:
             add_file(stream, f"{self._backup}/{snapshot_name(member.name, member.id)}", file, pieces())
 
     def to_store(self, member: Member, files: Sequence[SnapshotFile], upload: IncrementalUpload, show: Progress) -> int:
-        """Uploads the files of a member's snapshot that the store lacks, and returns their size in bytes. Raises StoreError,
-        too.
-        """
+        """Uploads the files of a member's snapshot that the store lacks, and returns their bytes. Raises StoreError, too."""
         return sum(upload.add(file, pieces) for file, pieces in self._files(member, files, show))
 
     def finish(self) -> None:

@@ -22,11 +22,7 @@ class HotKey(TypedDict):
 
 
 def most_used(addresses: Iterable[str], credentials: Credentials, count: int) -> list[HotKey]:
-    """Asks the nodes at these addresses for their hot keys, and returns the `count` keys with the highest summed rates, the
-    hottest first.
-
-    Nodes that do not answer are left out.
-    """
+    """Returns the `count` keys with the highest rates, summed over the nodes that answer, the hottest first."""
 
     def ask(address: str) -> Any:
         host, _, port = address.rpartition(":")

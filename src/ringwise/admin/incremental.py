@@ -46,10 +46,7 @@ _FILE_KEY = re.compile(rf"{FOLDER}/[0-9a-f]{{32}}\.{BACKUP_NAME.pattern}")
 
 
 class FileList(msgspec.Struct, frozen=True):
-    """Lists the files of one backup in S3, by the names of their snapshots.
-
-    Backups share unchanged files. So it also has, for each file's digest, the name of the backup that uploads that file.
-    """
+    """The files of one backup by the names of their snapshots, and for each digest the backup that uploads that file."""
 
     snapshots: dict[str, list[SnapshotFile]]
     uploaders: dict[str, str]
@@ -74,18 +71,12 @@ _decode_summary = msgspec.json.Decoder(Summary).decode
 
 
 class IncrementalUpload:
-    """Stores one backup in S3, and uploads only the files that no earlier backup has stored. Its methods raise StoreError.
-
-    The backup's *file list* is written first, and its *summary* last. What was uploaded before a failure serves the next
-    backup.
-    """
+    """Stores one backup. What was uploaded before a failure serves the next backup. The methods raise StoreError."""
 
     def __init__(
         self, store: ObjectStore, name: str, snapshots: dict[str, list[SnapshotFile]], warn: Callable[[str], None]
     ) -> None:
-        """Writes the file list of the backup, which names the objects that it shares with earlier backups, and those that it
-        will upload.
-        """
+        """Writes the file list, which names the objects that are shared with earlier backups, and those to be uploaded."""
         self._store = store
         self._name = name
         self._warn = warn
@@ -99,10 +90,8 @@ class IncrementalUpload:
         self._stored = set(shared)
 
     def add(self, file: SnapshotFile, pieces: Callable[[], Iterable[bytes]]) -> int:
-        """Uploads a file, and returns its size. Each call of `pieces` gives the content from its beginning. Raises
-        BackupUnusable if the content has a wrong digest.
-
-        If the object store has the file already, it returns 0 without calling `pieces`.
+        """Uploads a file and returns its size, or returns 0 if the store has it. Each call of `pieces` gives the content from its
+        beginning. Raises BackupUnusable if the content has a wrong digest.
         """
         if file.digest in self._stored:
             return 0
@@ -120,10 +109,8 @@ class IncrementalUpload:
         return key
 
     def _shared(self, sizes: Mapping[str, int]) -> tuple[dict[str, str], set[str]]:
-        """Finds the files, among those with these digests and sizes, that earlier backups have stored.
-
-        Returns the name of the backup that has uploaded each digest, and the names of the backups whose file lists name these
-        objects.
+        """Finds the files, among those with these digests and sizes, that earlier backups have stored. Returns the uploader of
+        each digest, and the names of the backups whose file lists name these objects.
         """
         summaries = {name: key for name, key in listed_in(self._store.objects()).items() if name < self._name}
         complete = [name for name, key in summaries.items() if key == name + SUMMARY]
@@ -148,10 +135,7 @@ class IncrementalUpload:
 
 
 def listed_in(keys: Iterable[str]) -> dict[str, str]:
-    """Returns the backups whose file lists are among these keys, the oldest first.
-
-    The result has the key of each backup's summary by the name of the backup, or "" if the backup has no summary.
-    """
+    """Returns the backups with a file list among these keys, the oldest first, each with the key of its summary or ""."""
     keys = sorted(keys)
     summaries = {found[1]: found[0] for found in map(SUMMARY_KEY.fullmatch, keys) if found}
     return {found[1]: summaries.get(found[1], "") for found in map(_LIST_KEY.fullmatch, keys) if found}
@@ -188,9 +172,8 @@ def read_summary(store: ObjectStore, key: str) -> Summary:
 
 
 def files_of(store: ObjectStore, name: str, key: str, directory: Path) -> dict[Path, RemoteFile]:
-    """Returns the files of the backup whose summary has this key, by the paths that they would have in the directory.
-
-    Raises StoreError, and BackupUnusable if the store lacks one of them.
+    """Returns the files of the backup whose summary has this key, by the paths that they would have in the directory. Raises
+    StoreError, and BackupUnusable if the store lacks one of them.
     """
     summary = read_summary(store, key)
     files = read_list(store, name)
@@ -251,9 +234,6 @@ def sweep(store: ObjectStore) -> None:
 
 
 def _orphans(store: ObjectStore, summaries: Sequence[str]) -> list[str]:
-    """Returns those of these summaries that have no file list.
-
-    It lists the store again, because a listing of several pages may have missed the file list of a new summary.
-    """
+    """Returns the summaries without a file list. It lists again, because a listing of several pages may miss a new one."""
     listed = listed_in(store.objects()).values() if summaries else ()
     return [key for key in summaries if key not in listed]

@@ -34,9 +34,7 @@ class NextStep:
 
 
 def next_step(cluster: ClusterStatus) -> NextStep | None:
-    """Returns the one thing that the operator should do next. Returns None if all is well, or if each warning names its own
-    remedy.
-    """
+    """Returns None if all is well, or if each warning names its own remedy."""
     return (
         _stop_copies(cluster)
         or _restore_links(cluster)
@@ -58,9 +56,8 @@ def status_fields(cluster: ClusterStatus) -> dict[str, object]:
 
 
 def _stop_copies(cluster: ClusterStatus) -> NextStep | None:
-    """Returns the advice to stop nodes that run on a copied or outdated data directory, or None if there are none.
-
-    This rule comes first, because such a node is refused by the others, and then looks like a node behind a firewall.
+    """Advises to stop nodes on a copied or outdated directory. This rule comes first, because the others refuse such a node,
+    which then looks like one behind a firewall.
     """
     if forked := _having({"cluster_forked"}, cluster.members):
         text = (
@@ -78,10 +75,8 @@ def _stop_copies(cluster: ClusterStatus) -> NextStep | None:
 
 
 def _restore_links(cluster: ClusterStatus) -> NextStep | None:
-    """Returns the advice to reconnect members that run but have no link to the cluster, or None if there are none.
-
-    This rule comes before any that gives data up, because a member that runs has its data, and `recover` refuses to give it
-    up.
+    """Advises to reconnect members that run without a link. This rule comes before any that gives data up, because a member that
+    runs has its data, and `recover` refuses to give it up.
     """
     heal = _dev_command(cluster, "heal")
     if cut_off := [each for each in cluster.members if each.cut_off]:
@@ -96,7 +91,6 @@ def _restore_links(cluster: ClusterStatus) -> NextStep | None:
 
 
 def _bring_back(cluster: ClusterStatus) -> NextStep | None:
-    """Returns what to do about the members that are down, or None if no member is down."""
     down = [each for each in cluster.members if each.is_down]
     if not down:
         return None
@@ -119,11 +113,7 @@ def _bring_back(cluster: ClusterStatus) -> NextStep | None:
 
 
 def _begin_again(cluster: ClusterStatus, down: Members) -> NextStep:
-    """Returns the advice for members that are down before the cluster has formed: start them, if necessary on empty
-    directories.
-
-    Such a cluster has no data, so it needs no command that gives data up, and accepts none.
-    """
+    """Advises on members that are down before the cluster has formed. It has no data, and accepts no command to give any up."""
     if cluster.dev_directory:
         return _start_or(
             cluster, down, "start 'ringwise dev' on an empty directory, since the cluster holds no data yet"
@@ -134,9 +124,7 @@ def _begin_again(cluster: ClusterStatus, down: Members) -> NextStep:
 
 
 def _removal_of_datacenter(cluster: ClusterStatus, down: Members) -> str:
-    """Returns the command that removes a data centre, if exactly its members are down and all keys have copies elsewhere.
-    Otherwise it returns "".
-    """
+    """Returns the command that removes a data centre, if just its members are down and all keys have other copies, or ""."""
     name = down[0].datacenter
     if not name or cluster.has_only_copy or down != [each for each in cluster.members if each.datacenter == name]:
         return ""
@@ -144,10 +132,8 @@ def _removal_of_datacenter(cluster: ClusterStatus, down: Members) -> str:
 
 
 def _take_turns(cluster: ClusterStatus, down: Members) -> NextStep:
-    """Returns which of the members that are down to start, replace or wait for next, if the rest of the cluster can refill
-    them.
-
-    It gives up only one member or machine in each step, because the owners of a slot are filled one at a time (T4).
+    """Advises which member that is down to start, replace or wait for next, if the rest of the cluster can refill them. It gives
+    up only one member or machine at a time, because the owners of a slot are filled one by one (T4).
     """
     if places := [each for each in down if each.lost and each.in_its_place != EMPTY]:
         how = _by_dev(cluster, "start", places) or ", with --join"
@@ -180,9 +166,7 @@ def _await_empty_nodes(members: Members) -> NextStep:
 
 
 def _give_up(cluster: ClusterStatus, members: Members, command: str) -> NextStep:
-    """Returns the advice to start these members or, if their directories are lost, to run `command`. The advice says which
-    data are then lost.
-    """
+    """Advises to start these members or, if their directories are lost, to run `command`, and says what is then lost."""
     return _start_or(cluster, members, f"run '{command}'{_loss_text(cluster)}", command)
 
 
@@ -196,9 +180,7 @@ def _start_or(cluster: ClusterStatus, members: Members, last_resort: str, comman
 
 
 def _loss_text(cluster: ClusterStatus) -> str:
-    """Returns a sentence, to be appended to an advice, on what is lost with the members that are down. Returns "" if a
-    majority has all their writes.
-    """
+    """Returns a further sentence on what is lost with the members that are down, or "" if a majority has all their writes."""
     parts = []
     if cluster.slots_without_copy:
         parts.append(f"all keys in {cluster.slots_without_copy:,} slots are lost, unless a backup has them")
@@ -211,10 +193,8 @@ def _loss_text(cluster: ClusterStatus) -> str:
 
 
 def _free_space(members: Members) -> NextStep | None:
-    """Returns the advice to delete the set-aside folders (earlier data directories) of members whose disks are full, or None
-    if there are none.
-
-    Call it only while the other members have all data, so that no such folder has the last copy of a key.
+    """Advises members with full disks to delete their set-aside folders. Call it only while the other members have all data, so
+    that no such folder has the last copy of a key.
     """
     full = [each for each in _having(NO_ROOM, members) if "set_aside" in each.notes]
     if not full:
@@ -223,10 +203,8 @@ def _free_space(members: Members) -> NextStep | None:
 
 
 def _finish_changes(cluster: ClusterStatus) -> NextStep | None:
-    """Returns the advice to wait for a replacement of a member, or to abort a move of slots that cannot be read. Returns None
-    if neither applies.
-
-    This rule comes before the one on bad disks, because no second owner of a slot should stop while one is being filled.
+    """Advises to wait for the replacement of a member, or to abort a move of slots that cannot be read. This rule comes before
+    the one on bad disks, because no second owner of a slot should stop while one is being filled.
     """
     if back := [each for each in cluster.members if each.lost]:
         stop = f"stop {_names(back)}{_by_dev(cluster, 'stop', back)}"
@@ -242,10 +220,8 @@ def _finish_changes(cluster: ClusterStatus) -> NextStep | None:
 
 
 def _mend_disks(cluster: ClusterStatus) -> NextStep | None:
-    """Returns the advice for members that report lost or damaged data, or None if no member does.
-
-    It names no command that gives a member up. Once the member is stopped, `_bring_back` chooses that command, and says what
-    is lost.
+    """Advises on members that report lost or damaged data. It names no command that gives a member up: once the member is
+    stopped, `_bring_back` chooses that command, and says what is lost.
     """
     replace = "stop that member, and 'ringwise status' at another one says how to replace it"
     if lacking := _having({"records_lost"}, cluster.members):
@@ -285,7 +261,6 @@ def _dev_command(cluster: ClusterStatus, words: str) -> str:
 
 
 def _having(conditions: Set[str], members: Members) -> list[MemberStatus]:
-    """Returns the members that have one of these conditions."""
     return [each for each in members if conditions & each.conditions.keys()]
 
 

@@ -1,6 +1,4 @@
-"""Sends commands to one particular node. Unlike the Python client, it never tries another node: a command line means the node
-that it names.
-"""
+"""Sends commands to one particular node. Unlike the Python client, it never tries another one."""
 
 from __future__ import annotations
 
@@ -37,9 +35,7 @@ class CallError(StartError):
 
 
 class UnreachableError(CallError):
-    """The node gave no answer, or none in the Redis protocol. If `sent` is true, the command may have reached the node and
-    been applied.
-    """
+    """The node gave no answer in the Redis protocol. If `sent` is true, the command may have been applied."""
 
     def __init__(self, reason: str, *, sent: bool = False) -> None:
         super().__init__(reason, f"{reason}; is a node running there? (--host, --port)")
@@ -103,9 +99,7 @@ class NodeClient:
         return reply  # type: ignore[no-any-return]
 
     def json(self, *arguments: str | bytes, bucket: str = "", timeout_s: float = TIMEOUT_S) -> Any:
-        """Sends one command to the node, and returns the reply with its bytes decoded to text, as for JSON. Raises CallError
-        if that fails.
-        """
+        """Does what `call` does, and decodes the bytes of the reply to text, as for JSON."""
         return json_value(self.call(*arguments, bucket=bucket, timeout_s=timeout_s))
 
     def info(self, *sections: str) -> dict[str, str]:
@@ -120,10 +114,7 @@ class _Connection(Connection):
     _has_heard = False  # Later data may begin within a value, and so with any bytes.
 
     def ask(self, *requests: tuple[str | bytes, ...]) -> list[Any]:
-        """Sends the requests, and returns their replies.
-
-        Raises NodeError for the first error reply, even if the node closed the connection after that reply.
-        """
+        """Returns the replies. Raises NodeError for the first error reply, even if the node has closed the connection since."""
         try:
             return self.exchange(b"".join(map(_packed, requests)), len(requests), time.monotonic() + self.timeout_s)
         finally:
@@ -140,9 +131,8 @@ class _Connection(Connection):
 
 
 def _check_release(address: str, hello: object) -> None:
-    """Raises CallError unless the reply to HELLO is that of a node which runs beside this version (T6).
-
-    An older node would refuse only some of the requests, and answer others with fields or keys missing.
+    """Raises CallError unless the reply to HELLO is that of a node which runs beside this version (T6). An older node would
+    refuse only some of the requests, and answer others with fields or keys missing.
     """
     if not isinstance(hello, dict):
         raise UnreachableError(f"{address} does not speak this protocol; is it a Ringwise node?")

@@ -86,7 +86,7 @@ class StoredObject(NamedTuple):
 
 
 class ObjectStore:
-    """Stands for the objects under the prefix of an s3:// URL. Keys are relative to that prefix. All methods raise StoreError."""
+    """The objects under the prefix of an s3:// URL. Keys are relative to that prefix. All methods raise StoreError."""
 
     def __init__(self, url: str, warn: Callable[[str], None]) -> None:
         bucket, _, path = url.removeprefix(SCHEME).partition("/")
@@ -167,10 +167,8 @@ class ObjectStore:
             raise kind(f"{self.url}: {told[1].rstrip('.') if told else text}; {_SETTINGS}") from error
 
     def _repeated[T](self, request: Callable[[], T]) -> T:
-        """Runs a request, and repeats it for up to PATIENCE_S while its connection breaks.
-
-        obstore has retries of its own, but not for a listing whose reply breaks off, a deletion that gets no reply, or a
-        RequestTimeout.
+        """Repeats a request for up to PATIENCE_S while its connection breaks. obstore has retries of its own, but not for a
+        listing whose reply breaks off, a deletion that gets no reply, or a RequestTimeout.
         """
         deadline_s = time.monotonic() + PATIENCE_S
         pause_s = PAUSE_S_MIN
@@ -225,9 +223,8 @@ class ObjectStore:
             yield self._range(key, offset, min(end, offset + READ_BYTES))
 
     def reader(self, key: str, size: int, show: Callable[[float], None], ahead_bytes: int = 0) -> BinaryIO:
-        """Returns the content of an object of `size` bytes as a stream that can seek.
-
-        Each request fetches `ahead_bytes`, or by default READ_BYTES. `show` gets the position as a share of the size.
+        """Returns an object of `size` bytes as a stream that can seek. Each request fetches `ahead_bytes`, or by default
+        READ_BYTES. `show` gets the offset as a share of the size.
         """
 
         def read(start: int, count: int) -> bytes:
@@ -323,10 +320,7 @@ def _ca_bundle() -> bytes:
 
 
 def _checked_endpoint() -> str:
-    """Returns the endpoint that the environment names, or "" for that of AWS.
-
-    Raises StoreError for variables on which obstore would panic.
-    """
+    """Returns the endpoint in the environment, or "" for AWS. Raises StoreError for variables on which obstore would panic."""
     for name in (*_ENDPOINTS, *_SIGNED):
         value = os.environ.get(name, "")
         if value != value.strip() or not value.isprintable():
@@ -363,7 +357,7 @@ class _Ranges(io.RawIOBase):
 
 
 class _Pieces(io.RawIOBase):
-    """Is a stream that passes what is written to the thread of an upload."""
+    """A stream that passes what is written to the thread of an upload."""
 
     def __init__(self, pieces: Queue[bytes | BaseException], upload: Future[None]) -> None:
         self._pieces = pieces
@@ -378,9 +372,7 @@ class _Pieces(io.RawIOBase):
         return len(data)
 
     def hand_over(self, piece: bytes | BaseException) -> None:
-        """Gives the upload a piece, b"" for its end, or an exception that aborts it. Raises the StoreError of an upload that
-        has failed.
-        """
+        """Gives the upload a piece, b"" for its end, or an exception that aborts it. Raises StoreError if it has failed."""
         while not self._upload.done():
             with suppress(Full):
                 self._pieces.put(piece, timeout=0.1)

@@ -43,10 +43,7 @@ STOP_WRITES = {"log_failed", "memtable_full", "restoring"}  # a member with one 
 def overview(
     document: Document, me: Member, password: str | None, tls_ca: Path | None, config: NodeConfig, user: str = ""
 ) -> bytes:
-    """Asks all members for their state, and returns everything that the live page draws, as JSON.
-
-    Raises CallError if the node `me` does not answer, and OSError if `tls_ca` cannot be read.
-    """
+    """Asks all members, and returns the overview as JSON. Raises CallError if `me` does not answer, and OSError for `tls_ca`."""
     tls = None
     if tls_ca is not None:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -62,9 +59,7 @@ def overview(
 
 
 def verdict(document: Document, me: Member, cluster: ClusterStatus, config: NodeConfig) -> Verdict:
-    """Returns in words what the clients of the node `me` can do now. A member counts as up if `me` has a link to it and does
-    not suspect it.
-    """
+    """Says what the clients of the node `me` can do. A member counts as up if `me` has a link to it, and does not suspect it."""
     if not document.formed and len(document.members) < config.members_expected:
         joined = f"{len(document.members)} of {config.members_expected} expected members have joined."
         return Verdict("bad", "Clients cannot write yet.", joined)
@@ -82,11 +77,7 @@ def verdict(document: Document, me: Member, cluster: ClusterStatus, config: Node
 
 
 def described(document: Document, cluster: ClusterStatus, infos: Mapping[str, Mapping[str, str]]) -> dict[str, object]:
-    """Returns the cluster's fields for the live page: the status, each member's counters, a sample of the ring, and the moves
-    of slots.
-
-    `infos` has the INFO of each member, by its id.
-    """
+    """Returns the status, the members' counters, a sample of the ring, and the moves of slots. `infos` has each INFO by id."""
     names = {member.id: member.name for member in document.members}
     http = {member.name: (member.public_host, member.http_port) for member in document.members}
     missed = _missed_keys(infos)
@@ -126,11 +117,7 @@ def _missed_keys(infos: Mapping[str, Mapping[str, str]]) -> Counter[str]:
 
 
 def _errors(member: MemberStatus, info: Mapping[str, str]) -> int:
-    """Returns how many error replies a member has sent, apart from those that client libraries expect.
-
-    These are MOVED, NOSCRIPT, and the refusal of CLIENT MAINT_NOTIFICATIONS, which some libraries send on each new
-    connection.
-    """
+    """Returns how many error replies a member has sent, apart from those that client libraries expect."""
     hints = sum(int(info.get(f"errorstat_{code}", "0").removeprefix("count=")) for code in ("MOVED", "NOSCRIPT"))
     return (
         int(info.get("total_error_replies", 0)) - hints - member.refused_commands.get("client|maint_notifications", 0)
@@ -138,16 +125,12 @@ def _errors(member: MemberStatus, info: Mapping[str, str]) -> int:
 
 
 def _buckets(text: str) -> list[tuple[str, int]]:
-    """Parses a latency histogram of INFO. Returns each upper bound in seconds, with the number of commands that took at most
-    so long.
-    """
+    """Parses a histogram of INFO into each upper bound in seconds, with the number of commands that took at most so long."""
     return [(bound, int(count)) for bound, _, count in (each.partition("=") for each in text.split(",") if each)]
 
 
 def _flows(document: Document) -> list[tuple[tuple[bytes, bytes], int]]:
-    """Returns the pairs (giver, receiver) of members between which the most slots have yet to move, each with its number of
-    slots.
-    """
+    """Returns the pairs (giver, receiver) between which the most slots have yet to move, each with its number of slots."""
     flows: Counter[tuple[bytes, bytes]] = Counter()
     for number, count in document.route_sizes.items() if document.table.routes else ():
         lists = document.routes[number].lists

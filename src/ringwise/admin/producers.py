@@ -19,11 +19,8 @@ _DIED = "a process of this command has died; has the machine run out of memory?"
 
 @contextmanager
 def in_a_process[A, T](function: Callable[[A], Iterable[T]]) -> Iterator[Callable[[A], Iterable[T]]]:
-    """Starts a process for the `with` block, and provides a stand-in for the generator function `function` that runs it
-    there.
-
-    The caller must exhaust the iterator of one call before it makes the next call. That iterator raises what `function`
-    raises, and ChildProcessError if the process dies.
+    """Gives the block a stand-in for `function` that runs it in another process. Exhaust the iterator of one call before the next
+    call. That iterator raises what `function` raises, and ChildProcessError if the process dies.
     """
     context = multiprocessing.get_context("spawn")  # A fork would lack the threads of RocksDB.
     ours, theirs = context.Pipe()

@@ -37,7 +37,7 @@ _ENDED_MS = "ringwise-ended-ms"
 
 
 class S3Backups:
-    """Stands for the backups at an s3:// URL, which names a prefix, or one backup under it. All methods raise StoreError."""
+    """The backups at an s3:// URL, which names a prefix, or one backup under it. All methods raise StoreError."""
 
     def __init__(self, url: str, warn: Callable[[str], None]) -> None:
         prefix, _, last = url.rstrip("/").rpartition("/")
@@ -63,19 +63,12 @@ class S3Backups:
         return sorted(listed)
 
     def catalog(self) -> list[SavedBackup]:
-        """Returns all backups of the prefix, the oldest first.
-
-        Unlike `listed`, it reads an object of each backup, to learn its exact state, when it ended, and the names of its
-        snapshots.
-        """
+        """Does what `listed` does, but reads an object of each backup for its exact state, its end, and its snapshots."""
         with ThreadPoolExecutor(REQUESTS_AT_ONCE) as pool:
             return [each for each in pool.map(self._described, self.listed()) if each is not None]
 
     def chosen(self) -> SavedBackup:
-        """Returns the backup that the URL names, or else the newest finished one, even if that lacks some members.
-
-        A backup from the future counts as older than all others.
-        """
+        """Returns the backup that the URL names, or else the newest finished one. One from the future counts as the oldest."""
         finished = [each for each in self.listed() if each.state != State.UNFINISHED and self.only in ("", each.key)]
         if not finished:
             raise StoreError(f"{self.store.url} has no backup {self.only}".strip())
@@ -86,9 +79,8 @@ class S3Backups:
     def fetch(
         self, saved: SavedBackup, directory: Path, show: Callable[[float], None], only_manifests: bool = False
     ) -> dict[Path, RemoteFile]:
-        """Puts a finished backup into the directory. Raises BackupUnusable and OSError, too.
-
-        With `only_manifests`, it leaves out the files that have rows, and returns them by their paths.
+        """Puts a finished backup into the directory. With `only_manifests`, it leaves out the files that have rows, and returns
+        them by their paths. Raises BackupUnusable and OSError, too.
         """
         if saved.key.endswith(ARCHIVE):
             with self.store.reader(saved.key, saved.size, show, HEAD_BYTES if only_manifests else 0) as stream:
@@ -113,9 +105,7 @@ class S3Backups:
     def upload_archive[T](
         self, name: str, state: State, ended_ms: int, size: int, write: Callable[[BinaryIO], T]
     ) -> tuple[T, str]:
-        """Uploads the archive of a new backup, which `write` writes, perhaps several times. Returns the result of `write`,
-        and the key of the archive.
-        """
+        """Uploads the archive that `write` writes, perhaps several times. Returns the result of `write`, and the key."""
         key = f"{name}{'.partial' * (state != State.COMPLETE)}{ARCHIVE}"
         return self.store.upload(key, size, write, {_STATE: state.value, _ENDED_MS: str(ended_ms)}), key
 
@@ -147,11 +137,8 @@ class S3Backups:
             self._warn(warning)
 
     def _described(self, saved: SavedBackup) -> SavedBackup | None:
-        """Completes an entry of `listed` from the backup's summary, file list or archive. Returns None if the backup was
-        removed since the listing.
-
-        If the stored end time is no valid date, the entry keeps the time of its object in S3, which is later. If the backup
-        cannot be read, the result's `fault` says why.
+        """Completes an entry of `listed`, or returns None if the backup was removed since. An invalid end time leaves the later
+        time of the object in S3. If the backup cannot be read, the result's `fault` says why.
         """
         try:
             if saved.state == State.UNFINISHED:

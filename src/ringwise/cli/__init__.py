@@ -86,10 +86,7 @@ def _fail(message: str, code: int) -> NoReturn:
 
 
 def _misuse(error: click.UsageError) -> str:
-    """Returns the message for a usage error, which ends with the --help command to read.
-
-    A bad value from an environment variable or from the file of --config is named as the user has written it there.
-    """
+    """Returns the message for a usage error. It names a bad value of a variable or of --config as the user wrote it there."""
     if isinstance(error, click.BadParameter) and error.ctx is not None and error.param is not None:
         source = error.ctx.get_parameter_source(error.param.name or "")
         if source is click.core.ParameterSource.ENVIRONMENT:

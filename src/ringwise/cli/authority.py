@@ -26,9 +26,7 @@ VALID_FOR = timedelta(days=825)  # the longest that browsers and systems take
 
 
 def make_authority(directory: Path) -> None:
-    """Creates a self-signed certificate authority, and writes ca.pem and ca-key.pem into the directory. Raises OSError if it
-    cannot write.
-    """
+    """Writes a self-signed authority to ca.pem and ca-key.pem in the directory. Raises OSError."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _name("Ringwise development authority")
     certificate = (
@@ -41,10 +39,7 @@ def make_authority(directory: Path) -> None:
 
 
 def make_certificate(directory: Path, name: str, hosts: Iterable[str], valid_for: timedelta = VALID_FOR) -> None:
-    """Creates a certificate for these hosts, signed by the authority in the directory, and writes NAME.pem and NAME-key.pem.
-
-    Raises OSError if a file cannot be read or written, and ValueError if the authority's files are invalid.
-    """
+    """Writes NAME.pem and NAME-key.pem, signed by the directory's authority. Raises OSError, or ValueError if it is invalid."""
     authority = x509.load_pem_x509_certificate((directory / "ca.pem").read_bytes())
     signer = load_pem_private_key((directory / "ca-key.pem").read_bytes(), None)
     if not isinstance(signer, ec.EllipticCurvePrivateKey):
@@ -105,10 +100,7 @@ def _host(host: str) -> x509.GeneralName:
 
 
 def _write(directory: Path, name: str, key: ec.EllipticCurvePrivateKey, certificate: x509.Certificate) -> None:
-    """Writes a key to NAME-key.pem, which only its owner may read, and its certificate to NAME.pem.
-
-    Each file is replaced atomically, since a running node may read it at any time.
-    """
+    """Only its owner may read the key. Each file is replaced atomically, since a running node may read it at any time."""
     secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     for file, content, mode in (
         (directory / f"{name}-key.pem", secret, 0o600),

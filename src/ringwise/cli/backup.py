@@ -165,20 +165,14 @@ def _is_at(node: NodeClient, member: Member, document: Document) -> bool:
 
 
 def _state_of(document: Document, name: str, results: Results, failures: dict[Member, str], partial: bool) -> State:
-    """Returns whether a backup is complete or partial, given the members that were saved (`results`) and those that failed.
-
-    Raises ClickException if a member has failed without --partial, or if all have failed.
-    """
+    """Returns the state of a backup. Raises ClickException if a member has failed without --partial, or if all have."""
     if failures and not (partial and results):
         raise click.ClickException(f"backup {name} is not complete. {failure_text(failures)}")
     return partial_state(document, {member.id for member in results}) if failures else State.COMPLETE
 
 
 def _tell_members(clients: dict[Member, NodeClient], state: State, age_s: float) -> None:
-    """Tells the members that a good backup was saved, which began `age_s` seconds ago, so that they can report its age.
-
-    A failure is only a warning.
-    """
+    """Tells the members of a good backup that began `age_s` ago, so that they can report its age. A failure only warns."""
     failures: dict[Member, str] = {}
     kind = "COMPLETE" if state == State.COMPLETE else "PARTIAL"
     ask_all(clients, failures, "RW.BACKUP", "SAVED", kind, str(int(1000 * age_s)))
@@ -198,10 +192,8 @@ def _prune(target: Path | S3Backups | BinaryIO, document: Document, newest: str,
 
 
 def _make_directory(directory: Path, is_needed: bool) -> None:
-    """Creates the directory of the backups on this machine.
-
-    If `is_needed`, as with --download, it also checks the directory, and raises ClickException for any error. Otherwise
-    errors are ignored, because only nodes on this machine need the directory, and they report its lack themselves.
+    """Creates the directory of the backups on this machine. Unless it `is_needed`, errors are ignored, because only nodes on this
+    machine use it, and they report its lack themselves. Otherwise they raise ClickException.
     """
     try:
         directory.mkdir(parents=is_needed, exist_ok=True)
@@ -219,11 +211,8 @@ def _make_snapshots(
     name: str,
     *words: str,
 ) -> Results:
-    """Has each member make a snapshot with RW.BACKUP `action`, waits for all, and returns the results of those that
-    succeeded.
-
-    The others are added to `failures`. Agreed steps on groups of keys, such as transactions, are paused until each snapshot
-    has its last write (R12).
+    """Has each member make a snapshot with RW.BACKUP `action`, and returns the results of those that succeed. Agreed steps on
+    groups are paused until each snapshot has its last write (R12).
     """
     pausing = {member: each for member, each in clients.items() if member not in failures}
     too_late: dict[Member, str] = {}
@@ -257,9 +246,7 @@ def _upload_archive(
     target: S3Backups,
     partial: bool,
 ) -> tuple[Results, str]:
-    """Streams the members' staged snapshots to S3 as one archive. Returns the result of each member, and the S3 key of the
-    archive.
-    """
+    """Streams the staged snapshots to S3 as one archive. Returns the result of each member, and the archive's key."""
     state = partial_state(document, {member.id for member in staged}) if failures else State.COMPLETE
 
     def write(stream: BinaryIO) -> Results:
@@ -279,9 +266,7 @@ def _upload_new_files(
     target: S3Backups,
     partial: bool,
 ) -> tuple[Results, str]:
-    """Uploads those files of the members' staged snapshots that S3 lacks. Returns the result of each member, and the S3 key
-    of the backup's summary.
-    """
+    """Uploads the files of the staged snapshots that S3 lacks. Returns the result of each member, and the summary's key."""
     ended_ms = wall_ms()
     names = {member: snapshot_name(member.name, member.id) for member in staged}
     _state_of(document, name, staged, failures, partial)
@@ -297,10 +282,7 @@ def _files_of(staged: dict[str, Any]) -> list[SnapshotFile]:
 
 
 def _discard(clients: dict[Member, NodeClient], name: str) -> None:
-    """Tells the members to delete their staged or unfinished snapshots of this backup.
-
-    Failures are ignored, because the node or the next backup deletes them later.
-    """
+    """Has the members delete their unfinished snapshots. If that fails, the node or the next backup does so later."""
     run_jobs(clients, {}, "removing", "RW.BACKUP", "DISCARD", name)
 
 
@@ -350,9 +332,7 @@ def _download_member(
 
 
 def risk_text(document: Document, present: Collection[NodeId]) -> str:
-    """Returns a sentence that says which keys or writes a backup may lack if it has only the snapshots of the members in
-    `present`.
-    """
+    """Says which keys or writes a backup may lack if it has only the snapshots of the members in `present`."""
     if slots := slots_at_risk(document, present):
         return f"The other snapshots may lack keys, or acknowledged writes, in {slots:,} slots"
     return "The other snapshots have every write that a majority of its owners acknowledged"

@@ -49,10 +49,7 @@ def backups(source: Path | str, as_json: bool) -> None:
 
 
 def catalog_at(source: Path | str) -> list[SavedBackup]:
-    """Returns the backups in a directory or under an s3:// prefix.
-
-    Raises ClickException if `source` names a single backup or cannot be read, and StoreError if S3 fails.
-    """
+    """Raises ClickException if `source` names a single backup or cannot be read, and StoreError if S3 fails."""
     if isinstance(source, str):
         if not (stored := S3Backups(source, warn)).only:
             return stored.catalog()
@@ -65,9 +62,8 @@ def catalog_at(source: Path | str) -> list[SavedBackup]:
 
 
 def last_before(source: Path | str, moment: datetime, partial: bool) -> Path | str:
-    """Returns the path or URL of the last backup that ended before `moment`, and prints which backup it has chosen.
-
-    Raises ClickException if there is none, or if that backup is not complete and `partial` is false.
+    """Returns and prints the path or URL of the last backup that ended before `moment`. Raises ClickException if there is none,
+    or if that backup is not complete and `partial` is false.
     """
     click.echo(f"--before means {full_text(moment)}", err=True)
     catalog = catalog_at(source)
@@ -111,10 +107,7 @@ def has_ended(backup: SavedBackup, before: datetime | None) -> bool:
 
 
 def _warn_of_dates(catalog: list[SavedBackup]) -> None:
-    """Prints a warning for each backup whose name or end lies in the future.
-
-    Both are checked, because the name comes from the clock of the command, and the end may come from the clocks of the nodes.
-    """
+    """Warns of names and ends in the future. A name comes from the command's clock, and an end may come from the nodes'."""
     for warning in future_warnings(each.name for each in catalog):
         warn(warning)
     for each in catalog:

@@ -26,7 +26,6 @@ def bucket() -> None:
 
 
 def _rules[F: Callable[..., object]](command: F) -> F:
-    """Adds the options for the rules of a bucket, such as --n and --ttl, to a command."""
     for option in (
         click.option(
             "--log",
@@ -135,10 +134,7 @@ def list_(everything: bool, node: NodeClient, as_json: bool) -> None:
 
 
 def _is_unused(bucket: dict[str, Any]) -> bool:
-    """Returns whether a bucket is one of the numbers 1 to 15, and has neither keys nor changed rules.
-
-    These buckets always exist, and would only fill the screen.
-    """
+    """Returns whether a bucket is one of 1 to 15, which always exist, and has neither keys nor changed rules."""
     has_rules = bucket.keys() & {"conditions", "atomic", "quota_mb"} or UNCHANGED.items() - bucket.items()
     return bucket["number"] in range(1, 16) and not (has_rules or bucket.get("keys"))
 

@@ -36,10 +36,8 @@ _UNREADABLE = StorageError, PageUnreadable, TopologyTooNew, OSError, StoreError
 
 
 def warn_if_empty(backup: Backup, bucket: str, source: Path | str, before: datetime | None) -> None:
-    """Prints a warning if `backup` has no key in the bucket. The warning names the newest other backup at `source` that has
-    some.
-
-    Only backups that ended before `before` count. An archive is not checked, and a failure of the search is only a warning.
+    """Warns if `backup` has no key in the bucket, and names the newest other backup at `source` that has some, and ended before
+    `before`. An archive is not checked, and a failure of the search is only a warning.
     """
     if isinstance(source, Path) and is_archive(source):
         return
@@ -94,10 +92,7 @@ def _opened(saved: SavedBackup, stored: S3Backups | None, *, only_manifests: boo
 
 
 def _may_have_records(backup: Backup, bucket: str) -> bool:
-    """Returns whether a backup may have records of the bucket, judged by its manifests alone.
-
-    The manifests of 0.5.0 and earlier have no table of contents, so any of their buckets may have records.
-    """
+    """Judges by the manifests alone. Those of 0.5.0 and earlier have no table of contents, so any bucket may have records."""
     if (rules := find(backup.document, bucket)) is None:
         return False
     prefix = Bucket(rules).prefix

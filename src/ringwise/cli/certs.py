@@ -83,9 +83,8 @@ def _typed() -> str:
 
 
 def _first_line() -> str:
-    """Returns the first line of stdin as text, without waiting for more, since the writer may keep the pipe open.
-
-    Input in UTF-16 is read to its end, because half of its line end follows the byte at which `readline` stops.
+    """Returns the first line of stdin without waiting for more, since the writer may keep the pipe open. Input in UTF-16 is read
+    to its end, because half of its line end follows the byte at which `readline` stops.
     """
     line = sys.stdin.buffer.readline()
     return text_of(line + sys.stdin.buffer.read() if b"\0" in line else line).partition("\n")[0]

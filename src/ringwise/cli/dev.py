@@ -127,9 +127,7 @@ dev.params[5:5] = _OF_NODES
 
 
 def _subcommand(name: str, text: str, *parameters: Callable[[Any], Any]) -> None:
-    """Adds a subcommand to `ringwise dev`, with `text` as its help. The subcommand sends its arguments to the running
-    supervisor, and prints the answer.
-    """
+    """Adds a subcommand with the help `text`, which sends its arguments to the supervisor, and prints the answer."""
 
     def send(ctx: click.Context, /, data_dir: Path | None, as_json: bool, node: int | None = None, **more: Any) -> None:
         outer = ctx.parent.params if ctx.parent is not None else {}  # options may also stand before the name
@@ -194,10 +192,7 @@ class _Shell:
 
 
 def _partition(layout: Layout, running: list[tuple[NodeLayout, int]]) -> list[tuple[str, str]]:
-    """Returns pairs (command line, remark) for the welcome text, which show how to cut a node off, heal it and inspect a key.
-
-    The list is empty if fewer than two nodes run.
-    """
+    """Returns pairs (command line, remark) that show how to cut a node off, heal it and inspect a key."""
     if len(running) < 2:
         return []
     cut = running[-1][0]

@@ -73,8 +73,6 @@ def _version(version: dict[str, Any]) -> str:
 
 
 def _shortened(value: object) -> str:
-    """Returns a value as readable text for a table. A text of more than 40 characters is cut, and a value that is no text
-    becomes "<binary>".
-    """
+    """Returns a value as readable text of about 40 characters at most, or as "<binary>"."""
     text = readable(value.encode()) if isinstance(value, str) else "<binary>"
     return text if len(text) <= 40 else f"{text[:37]}... ({len(text)} characters)"

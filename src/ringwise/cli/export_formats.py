@@ -51,9 +51,8 @@ def chosen_databases(_context: click.Context, _option: click.Parameter, texts: I
 
 
 def databases_for(cluster: Cluster, buckets: Iterable[str], chosen: dict[str, int]) -> dict[str, int]:
-    """Returns the number of the Redis database for each of the buckets that has keys. `chosen` has the numbers of --database.
-
-    Raises UsageError if `chosen` names an unknown bucket, and TransferError if a bucket gets no database of its own.
+    """Returns the Redis database of each bucket that has keys. Raises UsageError if `chosen`, from --database, names an unknown
+    bucket, and TransferError if a bucket gets no database of its own.
     """
 
     def has_keys(bucket: str) -> bool:

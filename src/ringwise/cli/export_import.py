@@ -119,10 +119,8 @@ def export(
 
 @contextmanager
 def _output(file: str) -> Iterator[IO[bytes]]:
-    """Opens the output of an export for the `with` block: a file, or stdout for "-". Raises TransferError if it cannot be
-    written.
-
-    A regular file gets its name only when it is complete, so an export that fails does not destroy an earlier one.
+    """Opens a file, or stdout for "-". Raises TransferError if it cannot be written. A regular file gets its name only when it is
+    complete, so an export that fails does not destroy an earlier one.
     """
     path = Path(file)
     try:
@@ -267,12 +265,7 @@ def import_(
 def _import_libraries(
     codes: list[tuple[bytes, bytes]] | None, node: NodeClient, journal: Journal, replace: bool, compare_only: bool
 ) -> Importer:
-    """Imports and compares the libraries of functions, given as names and `codes`, and returns the importer with its
-    findings.
-
-    With `compare_only`, it only compares. If `codes` is None, because the source does not tell its libraries, it does
-    nothing.
-    """
+    """Imports and compares the pairs of name and code. It does nothing if the source does not tell them (None)."""
     source = libraries.LibrarySource(codes or ())
     target = libraries.ClusterLibraries(node)
     importer = Importer(source, journal, libraries.LIMITS, lambda *_: None, replace=replace, listed_max=None)
@@ -284,10 +277,8 @@ def _import_libraries(
 
 
 def _redis_buckets(redis: RedisSource, journal: Journal, *, may_be_empty: bool) -> dict[str, Rules]:
-    """Returns the buckets to import: one for each database of Redis that has keys now, or had some at the last run.
-
-    Unless `may_be_empty` is true, it raises TransferError if Redis or one of its primaries seems to have lost all its data
-    since then.
+    """Returns a bucket for each database of Redis that has keys now, or had some at the last run. Unless `may_be_empty`, it
+    raises TransferError if Redis or one of its primaries seems to have lost all its data since then.
     """
     earlier: dict[str, Rules] = {bucket: {} for bucket in journal.buckets() if redis.only_bucket in (None, bucket)}
     earlier.pop(libraries.LABEL, None)
@@ -322,10 +313,7 @@ def _clock_warnings(name: str, clock_ms: Callable[[], int]) -> list[str]:
 
 
 def _run(importer: Importer, cluster: Cluster, buckets: dict[str, Rules], compare_only: bool) -> list[str]:
-    """Creates the buckets and copies their keys, unless `compare_only` is true, and then compares both sides.
-
-    Returns a warning for each existing bucket whose rules differ from those in the file.
-    """
+    """Copies, unless `compare_only`, and compares. Returns a warning for each bucket whose rules differ from the file's."""
     warnings = []
     if not compare_only:
         for bucket, rules in buckets.items():
@@ -347,9 +335,7 @@ def _run(importer: Importer, cluster: Cluster, buckets: dict[str, Rules], compar
 
 @contextmanager
 def key_progress(total: int = 0) -> Iterator[Callable[[str, int], None]]:
-    """Shows on stderr how many keys each phase has done. It yields a function that takes the name of a phase, and how many
-    more keys are done.
-    """
+    """Shows the progress on stderr. The block gets a function that takes a phase, and how many more keys are done."""
     counts = Counter[str]()
     began_s = time.monotonic()
     of = f" of about {total:,}" if total else ""

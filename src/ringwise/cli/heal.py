@@ -13,9 +13,7 @@ from ringwise.core.rebalancing.healing import DELAY_S_MAX
 
 
 def delay_s_of(text: str) -> int:
-    """Parses the delay of healing, such as "30m", and returns it in seconds, or 0 for "off". Raises click.BadParameter if it
-    is invalid.
-    """
+    """Returns a delay such as "30m" in seconds, or 0 for "off". Raises click.BadParameter."""
     if text.strip().lower() == "off":
         return 0
     try:

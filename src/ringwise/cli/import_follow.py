@@ -16,10 +16,8 @@ PAUSE_S = 0.2  # between two rounds, and between two checks of the status
 
 
 def follow_until_stopped(follower: Follower, warnings: list[str]) -> None:
-    """Keeps the follower copying, and shows its status, until SIGINT or SIGTERM. Then it catches up for the last time, and
-    returns.
-
-    A second signal raises KeyboardInterrupt. So does the first during a comparison of all keys, which may take hours.
+    """Keeps the follower copying until SIGINT or SIGTERM, and then catches up for the last time. A second signal raises
+    KeyboardInterrupt. So does the first during a comparison of all keys, which may take hours.
     """
     is_stopping = False
 
@@ -46,10 +44,8 @@ def follow_until_stopped(follower: Follower, warnings: list[str]) -> None:
 
 
 def _show_status(follower: Follower, has_ended: threading.Event) -> None:
-    """Keeps showing the follower's status on stderr until `has_ended` is set. A log gets a line for each new phase, and
-    otherwise every LINE_EVERY_S.
-
-    It runs in a thread of its own, so that the line stays true while a server is silent.
+    """Runs in a thread of its own, so that the line stays true while a server is silent. A log gets a line for each new phase,
+    and otherwise every LINE_EVERY_S.
     """
     shown_phase = ""
     shown_s = 0.0

@@ -13,10 +13,7 @@ from ringwise.wire.replies import json_value
 def print_report(
     of_keys: Importer, of_libraries: Importer, expired: Findings, warnings: list[str], as_json: bool
 ) -> None:
-    """Prints the result of an import, as text or JSON: the keys that are not equal, the warnings, and the counts.
-
-    Libraries of functions are mentioned only if the source or the cluster has had some.
-    """
+    """Prints the unequal keys, the warnings and the counts. Libraries are mentioned only if either side has had some."""
     groups = _groups(of_keys)
     library_groups = _groups(of_libraries)
     if expired.count:

@@ -25,28 +25,22 @@ THREADS = 32  # members are asked at the same time, so that silent ones do not d
 
 @contextmanager
 def progress(task: str) -> Iterator[Callable[[int], None]]:
-    """Shows on stderr, as a percentage, how far a pass over the slots has come. It yields a function that the block calls
-    with its current slot.
-    """
+    """Shows a percentage on stderr. The block gets a function to call with the slot that it has reached."""
     with status_line() as show:
         yield lambda slot: show(f"{task}: {min(99, 100 * slot // SLOTS)}%")
 
 
 @contextmanager
 def share_progress(task: str) -> Iterator[Callable[[float], None]]:
-    """Shows on stderr, as a percentage, how far a task has come. It yields a function that the block calls with the share
-    that is done, from 0 to 1.
-    """
+    """Shows a percentage on stderr. The block gets a function to call with the share that is done, from 0 to 1."""
     with progress(task) as show:
         yield lambda share: show(int(share * SLOTS))
 
 
 @contextmanager
 def status_line(*, shows_all: bool = False) -> Iterator[Callable[[str], None]]:
-    """Yields a function that shows a status text on stderr. On a terminal, each text replaces the last, and the line is
-    erased at the end.
-
-    Texts that follow too quickly are dropped, so that a log gets one every ten seconds. With `shows_all`, none is dropped.
+    """Gives the block a function that shows a text on stderr. On a terminal, each text replaces the last, and the line is erased
+    at the end. Unless `shows_all`, texts that follow too quickly are dropped.
     """
     live = sys.stderr.isatty()
     shown_s = time.monotonic()
@@ -74,26 +68,19 @@ def document_in(reply: object) -> Document:
 
 
 def document_at(node: NodeClient) -> Document:
-    """Fetches the topology document from a node. Raises CallError if the request fails, and ClickException if the document's
-    format is too new.
-    """
+    """Fetches the topology document. Raises CallError, and ClickException if its format is too new."""
     return document_in(node.call("RW.BACKUP", "TOPOLOGY", str(FORMAT), timeout_s=TIMEOUT_S))
 
 
 def clients_of(document: Document, node: NodeClient) -> dict[Member, NodeClient]:
-    """Returns a client for each current member, in the order of their names, with the credentials of `node`.
-
-    Each client uses the member's cluster port if it has one, because no other member shares that port.
-    """
+    """Returns a client for each member, in the order of their names. It prefers the cluster port, which no others share."""
     former = {each.id for each in document.former}
     members = sorted((each for each in document.members if each.id not in former), key=lambda each: each.name)
     return {each: NodeClient(each.public_host, each.cluster_port or each.port, node.credentials) for each in members}
 
 
 def patiently[T](request: Callable[[], T]) -> T:
-    """Calls `request`, and returns its result. While the node answers TRYAGAIN, it repeats the call for up to BUSY_S. Other
-    errors are raised at once.
-    """
+    """Repeats `request` for up to BUSY_S while the node answers TRYAGAIN. Other errors are raised at once."""
     deadline_s = time.monotonic() + BUSY_S
     while True:
         try:
@@ -105,9 +92,8 @@ def patiently[T](request: Callable[[], T]) -> T:
 
 
 def ask_all(clients: dict[Member, NodeClient], failures: dict[Member, str], *command: str) -> dict[Member, Any]:
-    """Sends a command in parallel to all members that are not in `failures`, and returns their replies by member.
-
-    A member that fails now has no reply, and is added to `failures` with the reason.
+    """Sends a command in parallel to the members that are not in `failures`, and returns their replies. A member that fails now
+    is added to `failures` with the reason.
     """
 
     def ask(client: NodeClient) -> Any:
@@ -127,22 +113,14 @@ def ask_all(clients: dict[Member, NodeClient], failures: dict[Member, str], *com
 def run_jobs(
     clients: dict[Member, NodeClient], failures: dict[Member, str], task: str, *command: str
 ) -> dict[Member, dict[str, Any]]:
-    """Starts a job with this command on each member that is not in `failures`, waits for all jobs, and returns their results
-    by member.
-
-    A member that fails is added to `failures` with the reason. `task` names the job in the progress line.
-    """
+    """Starts a job on each member as `ask_all` does, and returns their results. `task` names it in the progress line."""
     return await_jobs(clients, failures, task, ask_all(clients, failures, *command))
 
 
 def await_jobs(
     clients: dict[Member, NodeClient], failures: dict[Member, str], task: str, jobs: dict[Member, str]
 ) -> dict[Member, dict[str, Any]]:
-    """Waits for the job of each member, whose id is in `jobs`, and returns the results by member. It shows the progress under
-    the name `task`.
-
-    A member whose job fails is added to `failures` with the reason.
-    """
+    """Returns the results of the jobs with these ids. A member whose job fails is added to `failures` with the reason."""
     results = {}
     for member, job in jobs.items():
         try:

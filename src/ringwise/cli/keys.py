@@ -148,11 +148,7 @@ def _call(node: NodeClient, bucket: str, level: str, *command: str | bytes) -> d
 
 
 def _typed_options(**options: object) -> list[str]:
-    """Returns those of the options that the user typed on this command line, each as "--name value", for a command that is
-    suggested next.
-
-    Options from environment variables are left out, because they apply to that command anyway.
-    """
+    """Returns those of the options that the user has typed, as "--name value". Variables apply to a next command anyway."""
     source = click.get_current_context().get_parameter_source
     typed = [name for name in options if source(name) is click.core.ParameterSource.COMMANDLINE]
     return [f"--{name} {shlex.quote(str(options[name]))}" for name in typed]

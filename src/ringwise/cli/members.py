@@ -196,9 +196,7 @@ def abort(node: NodeClient, as_json: bool) -> None:
 
 
 def change_machine(node: NodeClient, as_json: bool, outcome: str, *command: str) -> None:
-    """Sends a command that concerns a whole machine, and prints the machine's name and members, followed by the text
-    `outcome`.
-    """
+    """Sends a command about a whole machine, and prints the machine's name and members, followed by `outcome`."""
     reply = node.json(*command, timeout_s=DECISION_TIMEOUT_S)
     print_result(as_json, reply, f"machine {reply['machine']} ({', '.join(reply['nodes'])}) {outcome}")
 

@@ -17,11 +17,7 @@ from ringwise.runtime.settings import CLIENT_PORT, HASH_PREFIX, StartError, pass
 def credentials(
     password_file: Path | None, tls_ca: Path | None, password: str | None = None, user: str = ""
 ) -> Credentials:
-    """Builds the credentials for asking a node. Without `password`, it takes the first password in the file that is not a
-    hash.
-
-    Raises StartError if a file cannot be used.
-    """
+    """Without `password`, it takes the first line of the file that is no hash. Raises StartError if a file is unusable."""
     if password is None and password_file is not None:
         lines = [line for line in password_lines(password_file) if not line.startswith(HASH_PREFIX)]
         if not lines:
@@ -35,9 +31,7 @@ def credentials(
 
 
 def at_node(command: Callable[..., object]) -> Callable[..., object]:
-    """Adds --host, --port and the options for credentials to a command, which gets them as one argument: `node`, a
-    `NodeClient`.
-    """
+    """Adds --host, --port and the options for credentials to a command, which gets them as the `NodeClient` `node`."""
 
     @functools.wraps(command)
     def with_node(

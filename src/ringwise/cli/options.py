@@ -74,9 +74,7 @@ FOLDER = NonEmptyPath(file_okay=False, path_type=Path)
 
 
 def command_line(options: Iterable[click.Parameter], values: Mapping[str, object]) -> list[str]:
-    """Returns the command-line arguments that give the `options` their `values`, which are keyed by name. An option whose
-    value is None is left out.
-    """
+    """Returns the arguments that give the `options` their `values`, which are keyed by name. None leaves an option out."""
     words: list[str] = []
     for option in options:
         value = values.get(str(option.name))
@@ -90,7 +88,6 @@ def command_line(options: Iterable[click.Parameter], values: Mapping[str, object
 
 
 def protecting[F: Callable[..., object]](command: F) -> F:
-    """Adds the options --password-file, --admin-password-file and --tls-… to a command that starts a node."""
     password_file = click.option(
         "--password-file",
         type=FILE,

@@ -19,9 +19,7 @@ def print_json(value: object) -> None:
 
 
 def print_result[T](as_json: bool, value: T, for_people: str | Callable[[T], None]) -> None:
-    """Prints `value` as JSON if `as_json` is true. Otherwise it prints the text `for_people`, or calls that function with the
-    value.
-    """
+    """Prints `value` as JSON, or else prints the text `for_people`, or calls that function with the value."""
     if as_json:
         print_json(value)
     elif isinstance(for_people, str):
@@ -54,9 +52,7 @@ class _Declined(click.ClickException):
 
 
 def confirm(question: str) -> None:
-    """Asks a question, and raises ClickException unless the user answers yes. It asks on stderr, which leaves stdout to the
-    result.
-    """
+    """Raises ClickException unless the user answers yes. It asks on stderr, which leaves stdout to the result."""
     click.echo(f"{question} [y/N]: ", nl=False, err=True)
     answer = sys.stdin.readline()
     if not (answer.endswith("\n") and sys.stdin.isatty()):
@@ -71,7 +67,6 @@ def counted(number: int, noun: str) -> str:
 
 
 def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
-    """Returns a line for each row of a table, with each column padded to its longest text."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
 

@@ -120,10 +120,7 @@ def _recover_cluster(node: NodeClient, yes: bool) -> tuple[str, dict[str, object
 
 
 def _located(members: Iterable[Member]) -> str:
-    """Returns the names of the members as one text, each with its addresses and any data centre.
-
-    The cluster may have chosen the names, and an operator knows machines by their addresses.
-    """
+    """Names the members with their addresses and data centres, by which an operator knows the machines."""
 
     def places(member: Member) -> Iterator[str]:
         yield address_text((member.public_host, member.port))
@@ -175,11 +172,10 @@ def _recover_node(directory: Path, node: NodeClient, force: bool, yes: bool) -> 
 
 
 def _accept_snapshots(directory: Path, yes: bool) -> tuple[str, dict[str, object]]:
-    """Prepares the stopped members in this directory to go on from a snapshot of their disks, after asking the user. Returns
-    the result as text and as JSON fields.
+    """Lets the stopped members in this directory go on from a snapshot of their disks, after asking. Returns text and JSON.
 
-    The members forget the disk marks that they know of the others, and so accept the others' older state. Their own disk
-    disk marks stay, so a member that was not put back still refuses them.
+    The members forget the disk marks that they know of the others, and so accept the others' older state. Their own disk marks
+    stay, so a member that was not put back still refuses them.
     """
     candidates = directory, *sorted(directory.glob("p[0-9]*"))  # `--processes` has a directory for each member.
     directories = [each for each in candidates if summary_of(each).is_member]
@@ -218,10 +214,8 @@ def _give_up_records(directory: Path, name: str, slots: int, yes: bool) -> tuple
 
 
 def _other_members(document: Document, me: bytes, node: NodeClient, force: bool) -> list[Member]:
-    """Returns all members except `me`, after checking that the node `me` really needs to be recovered.
-
-    Unless `force` is true, it raises ClickException if the running members have every write that was acknowledged at
-    `quorum`, since replacing the node then loses nothing.
+    """Returns all members except `me`. Without `force`, it raises ClickException if those that run have every write that was
+    acknowledged at `quorum`, since replacing the node then loses nothing.
     """
     others = {member: client for member, client in clients_of(document, node).items() if member.id != me}
     down = [member.id for member, client in others.items() if not _is_running(member, client)]
@@ -237,9 +231,7 @@ def _other_members(document: Document, me: bytes, node: NodeClient, force: bool)
 
 
 def _is_running(member: Member, client: NodeClient) -> bool:
-    """Returns whether the member answers at its address. A node with another id does not count, but one that refuses to tell
-    its id does.
-    """
+    """Returns whether the member answers. A node with another id does not count, but one that refuses to tell its id does."""
     try:
         return client.info("ringwise").get("node_id") == member.id.hex()
     except CallError as error:

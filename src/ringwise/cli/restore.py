@@ -190,10 +190,7 @@ def _restore(donor: BackupDonor, share: Share, node: NodeClient, as_json: bool) 
 
 
 def _begin(backup: Backup, node: NodeClient) -> tuple[NewCluster, dict[Member, NodeClient]]:
-    """Begins the restore, which gives the cluster the buckets of the backup unless an earlier run has done so.
-
-    Returns the object through which to send rows to the cluster, and a client for each member.
-    """
+    """Gives the cluster the buckets of the backup, unless an earlier run has. Also returns a client for each member."""
     # Other snapshots give other records, which a second run must not mix with those of the first.
     name = f"{backup.name}-{xxh32_hexdigest(b''.join(sorted(backup.snapshots)))}"
     saved = backup.document
@@ -208,11 +205,10 @@ def _begin(backup: Backup, node: NodeClient) -> tuple[NewCluster, dict[Member, N
 
 
 def _verify(cluster: NewCluster, clients: dict[Member, NodeClient], tasks: list[Task]) -> int | None:
-    """Checks that each member's Merkle root is the XOR of the roots that it has recorded for its finished tasks. Returns the
-    number of restored records.
+    """Checks that each member's Merkle root is the XOR of those of its tasks, and returns the number of restored records.
 
-    Returns None if some tasks are not finished, as when other machines share the restore. A member with a wrong root is made
-    to forget its tasks, so that the next run sends them again. Raises ClickException and CallError.
+    Returns None if some tasks are not finished, as when other machines share the restore. A member with a wrong root is made to
+    forget its tasks, so that the next run sends them again. Raises ClickException and CallError.
     """
     notes = cluster.notes()
     if any(cluster.lacking(task, notes) for task in tasks):
@@ -232,10 +228,7 @@ def _verify(cluster: NewCluster, clients: dict[Member, NodeClient], tasks: list[
 
 
 def _has_ended(node: NodeClient) -> bool:
-    """Returns whether the restore has ended, so that the cluster serves keys. Returns False if the node cannot be asked.
-
-    With `--share`, the command on another machine may have ended the restore.
-    """
+    """Returns whether the restore has ended, as by another machine's share. It is False if the node cannot be asked."""
     try:
         return document_at(node).formed
     except CallError:  # The caller reports its own error.

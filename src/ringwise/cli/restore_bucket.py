@@ -77,10 +77,7 @@ def write_bucket(backup: Backup, saved: BucketRules, target: str, mode: Mode, no
 
 
 def _copy_bucket(backup: Backup, saved: BucketRules, target: str, replace: bool, node: NodeClient) -> Result:
-    """Writes the keys of a saved bucket into the bucket `target`, and compares them. Raises ClickException.
-
-    Lists keep their positions, so that a later --merge does not add their elements again.
-    """
+    """Writes and compares the keys. Lists keep their positions, so that a later --merge does not add their elements again."""
     try:
         with closing(_SavedBucket()) as lines, closing(Journal()) as journal:
             with progress("reading") as show:
@@ -106,7 +103,6 @@ def _copy_bucket(backup: Backup, saved: BucketRules, target: str, replace: bool,
 
 
 def _merge_bucket(backup: Backup, saved: BucketRules, target: str, node: NodeClient) -> Result:
-    """Merges the keys of a saved bucket into those of the bucket `target`. Raises ClickException."""
     tally = Tally()
     try:
         with (

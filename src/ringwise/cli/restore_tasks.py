@@ -37,10 +37,8 @@ TaskNotes = Mapping[NodeId, Mapping[bytes, TaskNote]]  # It has those of each me
 
 
 class NewCluster:
-    """Stands for the members that are being restored. Its methods raise CallError.
-
-    A *task* is the rows of some buckets in some slots. Each of its owners gets its part as one *stream* of batches, and then
-    stores a *note* that it has finished the task. By these notes, an interrupted restore is resumed.
+    """The members that are being restored. The methods raise CallError. Each owner of a task gets its part as one *stream* of
+    batches, and then stores a note that it has finished the task. By these notes, an interrupted restore is resumed.
     """
 
     def __init__(self, name: str, clients: Mapping[NodeId, NodeClient], owners: Owners) -> None:
@@ -49,9 +47,7 @@ class NewCluster:
         self.owners = owners
 
     def notes(self) -> TaskNotes:
-        """Asks each member for the notes of the tasks that it has finished. Returns them by member and by the name of the
-        task.
-        """
+        """Asks each member for the notes of the tasks that it has finished."""
 
         def ask(member: NodeId) -> dict[bytes, TaskNote]:
             reply = self.call(member, "NOTES")
@@ -113,8 +109,6 @@ class _Stream:
 
 
 class TaskRunner:
-    """Restores the tasks of one command."""
-
     def __init__(self, donor: BackupDonor, unsettled: Unsettled, cluster: NewCluster) -> None:
         self._donor = donor
         self._cluster = cluster

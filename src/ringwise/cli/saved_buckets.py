@@ -96,10 +96,8 @@ def mode_of(replace: bool, merge: bool) -> Mode:
 
 @contextmanager
 def target_bucket(node: NodeClient, origin: str, saved: BucketRules, target: str) -> Iterator[Cluster]:
-    """Creates the bucket `target` with the saved rules, unless it exists. `origin` names the backup or flush in the audit log.
-
-    A new bucket gets its quota only when the block has ended, because the saved keys may be beyond it. Raises CallError and
-    TransferError.
+    """Creates the bucket `target` with the saved rules, unless it exists. It gets its quota only after the block, because the
+    saved keys may be beyond it. `origin` names the backup or flush in the audit log. Raises CallError and TransferError.
     """
     cluster = Cluster(node, "strong", warn)
     rules = rules_in(described(saved))

@@ -44,10 +44,8 @@ CLIENT_VARIABLES = "RINGWISE_HOST", "RINGWISE_PORT", "RINGWISE_PASSWORD_FILE", "
 
 @contextmanager
 def _without_public_authorities() -> Iterator[None]:
-    """Hides the system's certificate authorities while the block runs.
-
-    When aiohttp is imported, it loads them all for its client, which a node does not use. That would take a fifth of a node's
-    start.
+    """When aiohttp is imported, it loads all of the system's certificate authorities for its client, which a node does not use.
+    That would take a fifth of a node's start.
     """
     before = os.environ.get("SSL_CERT_FILE")
     os.environ["SSL_CERT_FILE"] = os.devnull
@@ -61,9 +59,7 @@ def _without_public_authorities() -> Iterator[None]:
 
 
 def _host_and_any_port(text: str) -> tuple[str, int | None]:
-    """Parses HOST or HOST:PORT, and returns the host and the port, or None for a missing port. An IPv6 address with a port
-    stands in brackets.
-    """
+    """Parses HOST or HOST:PORT. An IPv6 address with a port stands in brackets."""
     host, colon, port = text.rpartition(":")
     has_port = bool(colon) and (":" not in host or host.endswith("]"))
     host = (host if has_port else text).strip("[]")
@@ -128,18 +124,14 @@ def _process_count(text: str | int) -> int:
 
 
 def _healing_delay(text: str) -> str:
-    """Checks the value of --heal-after, and returns it unchanged. It stays a text, because a supervisor passes it on to its
-    processes.
-    """
+    """Checks the value of --heal-after. It stays a text, because a supervisor passes it on to its processes."""
     delay_s_of(text)
     return text
 
 
 def _read_config(ctx: click.Context, param: click.Parameter, path: Path | None) -> Path | None:
-    """Reads the TOML file of --config, and makes its values the defaults of the command's options. So options on the command
-    line win.
-
-    Raises click.BadParameter if the file is unreadable, or has an unknown or repeated key, or an invalid value.
+    """Makes the values in the TOML file of --config the defaults of the options, so that the command line wins. Raises
+    click.BadParameter if the file is unreadable, or has an unknown or repeated key, or an invalid value.
     """
     if path is None:
         return None

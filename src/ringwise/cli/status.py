@@ -63,10 +63,7 @@ def status(watch: bool, node: NodeClient, as_json: bool) -> None:
 
 
 def _watch(node: NodeClient, show: Callable[[str], None]) -> NodeClient:
-    """Shows the progress of a change of the members until it is over.
-
-    Returns a node that still answers, since the node that was asked first may leave in that change.
-    """
+    """Shows a change of the members until it is over. Returns a node that still answers, since the first may have left."""
     others: list[NodeClient] = []
     began: tuple[int, float, int] | None = None  # the number of planned moves, the time, and the slots that had moved
     shown = ""
@@ -99,9 +96,7 @@ def _watch(node: NodeClient, show: Callable[[str], None]) -> NodeClient:
 
 
 def _pace(moved: int, seconds: float, left: int) -> str:
-    """Returns the end of the progress line: the slots moved per second, and the time left. Returns "" until enough slots have
-    moved for an estimate.
-    """
+    """Returns the slots moved per second and the time left, or "" until enough slots have moved for an estimate."""
     if 100 * moved <= left:
         return ""
     rate = moved / seconds
@@ -179,9 +174,7 @@ def _backup_age_text(cluster: ClusterStatus) -> str:
 
 
 def _background(cluster: ClusterStatus) -> Iterator[str]:
-    """Yields a line with the time of each member's last scrub, and a line for each kind of background work with which a
-    member is behind.
-    """
+    """Yields the times of the last scrubs, and a line for each kind of background work with which a member is behind."""
     scrubs = []
     for member in cluster.members:
         if member.scrub_percent is not None:
@@ -199,9 +192,7 @@ def _background(cluster: ClusterStatus) -> Iterator[str]:
 
 
 def _refusals(cluster: ClusterStatus) -> Iterator[str]:
-    """Yields a line for each reason for which commands were refused, with the most frequent commands and their counts over
-    all members.
-    """
+    """Yields a line for each reason for which commands were refused, with the most frequent commands over all members."""
     for name, reason in REASONS.items():
         refused: Counter[str] = Counter()
         for member in cluster.members:
@@ -216,10 +207,7 @@ def _refusals(cluster: ClusterStatus) -> Iterator[str]:
 
 
 def _grouped(members: list[MemberStatus], columns: Row, rows: list[Row]) -> tuple[Row, list[Row]]:
-    """Returns the columns and rows of the members' table, grouped by data centre and machine, if there are such groups.
-
-    Each kind of group gets a leading column, which shows a group's name only in its first row.
-    """
+    """Groups the table by data centre and machine, in leading columns that show a group's name only in its first row."""
     datacenters = [each.datacenter for each in members]
     machines = [each.machine for each in members]
     groups = {"data centre": datacenters} if len(set(datacenters)) > 1 else {}

@@ -23,9 +23,7 @@ _MOMENT = re.compile(rf"(?:({_DAY})[T ])?(\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?) ?([a
 
 
 def past_time(_context: click.Context, _option: click.Parameter, text: str | None) -> datetime | None:
-    """Parses the text of an option as a time in the past, or returns None if the option is absent. It is the option's
-    callback for click.
-    """
+    """The callback for a click option that takes a time in the past."""
     try:
         return None if text is None else parse_time(text, datetime.now(UTC))
     except ValueError as error:
@@ -33,10 +31,8 @@ def past_time(_context: click.Context, _option: click.Parameter, text: str | Non
 
 
 def parse_time(text: str, now: datetime) -> datetime:
-    """Parses a time such as "yesterday 14:05" or "20m ago", and returns it in the zone that the text names, or else in this
-    machine's zone.
-
-    Raises ValueError with the cause if the text is invalid or ambiguous, or means a time after `now`.
+    """Parses a time such as "yesterday 14:05" or "20m ago", into the zone that it names or else this machine's. Raises ValueError
+    with the cause if the text is invalid or ambiguous, or means a time after `now`.
     """
     text = " ".join(text.split())
     try:
@@ -60,9 +56,7 @@ def local_time(wall_ms: int) -> datetime:
 
 
 def full_text(moment: datetime) -> str:
-    """Returns a time as text with its zone, its time in UTC if that differs, and its age, so that a wrong day or zone stands
-    out.
-    """
+    """Returns a time with its zone, its time in UTC and its age, so that a wrong day or zone stands out."""
     in_utc = f"{moment.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC, " if moment.utcoffset() else ""
     return f"{time_text(moment)} ({in_utc}{age_text(int((datetime.now(UTC) - moment).total_seconds()))} ago)"
 
@@ -79,9 +73,7 @@ def duration_text(seconds: int) -> str:
 
 
 def duration_s(text: str) -> float:
-    """Parses a duration such as "20m" or "1h 30m", and returns it in seconds. Raises ValueError with the cause if it is
-    invalid.
-    """
+    """Parses a duration such as "20m" or "1h 30m". Raises ValueError with the cause."""
     amounts = " ".join(text.split())
     if not amounts or _AMOUNT.sub("", amounts):
         raise ValueError(f"{amounts!r} needs a number and a unit, as in '20m' or '1h 30m'")
@@ -135,11 +127,7 @@ def _moment(text: str, now: datetime) -> datetime:
 
 
 def _zone(name: str | None) -> tzinfo | None:
-    """Returns the time zone for UTC, an offset, or a name such as Europe/Berlin. Without a name it returns None, which means
-    this machine's zone.
-
-    Raises ValueError if the name is unknown or ambiguous.
-    """
+    """Returns the zone for UTC, an offset or a name, or None for this machine's. Raises ValueError if it is not clear."""
     if name is None:
         return None
     if name.upper() in ("Z", "UTC", "GMT"):

@@ -92,10 +92,7 @@ def _let_members_erase(flush: Flush, members: Members, node: NodeClient) -> None
 
 
 def _fetch(members: Members, flush: Flush, document: Document, directory: Path) -> list[Snapshot]:
-    """Makes a backup of the snapshots of the members that keep the flush, and do not fail.
-
-    Raises OSError, and ClickException if the directory lacks room.
-    """
+    """Makes a backup of the members' snapshots of the flush. Raises OSError, and ClickException for a lack of room."""
     name = datetime.now(UTC).strftime("%Y%m%d-%H%M%S.%f")[:-3]
     clients = members.keeping(flush)
     snapshots = []
@@ -114,9 +111,7 @@ def _fetch(members: Members, flush: Flush, document: Document, directory: Path) 
 
 
 def _check_room(flush: Flush, staged: Collection[dict[str, Any]], directory: Path) -> None:
-    """Raises ClickException if the directory lacks room for the download, or if that would make a node on its file system
-    erase the flush.
-    """
+    """Raises ClickException if the download does not fit, or would make a node on that file system erase the flush."""
     volume = volume_of(directory).decode()
     free = free_bytes(directory)
     own = sum(each["bytes"] for each in staged) + max(each.size_bytes for each in flush.buckets)
@@ -130,9 +125,8 @@ def _check_room(flush: Flush, staged: Collection[dict[str, Any]], directory: Pat
 
 
 def _with_topology(path: Path, document: Document) -> Snapshot:
-    """Gives a downloaded snapshot the newest topology from before the flush, and returns it.
-
-    A member that was away has an older topology. The reader then takes its rows as those of an earlier owner.
+    """Gives a downloaded snapshot the newest topology from before the flush. A member that was away has an older one, and the
+    reader then takes its rows as those of an earlier owner.
     """
     write_manifest(path, msgspec.structs.replace(Snapshot(path).manifest, document=document.encode()))
     return Snapshot(path)

@@ -52,9 +52,8 @@ class Members:
         ]
 
     def check(self, flush: Flush, document: Document, partial: bool) -> str:
-        """Returns a warning about the members that have no copy of the flush, or "" if all have one.
-
-        If the others may lack acknowledged writes, it raises ClickException, unless `partial` is set.
+        """Returns a warning about the members without a copy of the flush, or "". If the others may lack acknowledged writes, it
+        raises ClickException, unless `partial` is set.
         """
         failed = {member.id: reason for member, reason in self.failures.items()}
         present = set.intersection(*(each.present for each in flush.buckets)) - failed.keys()

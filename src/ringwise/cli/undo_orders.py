@@ -105,9 +105,8 @@ class _BucketUndo:
         self._left = set(self._slots)
 
     def run(self, label: str, node: NodeClient) -> Tally | None:
-        """Has the keys written into the bucket with this label, and returns what has become of them. Raises ClickException.
-
-        Returns None, after a warning, if a member has stopped because its disk is nearly low on space.
+        """Has the keys written into the bucket with this label. Returns None, after a warning, if a member has stopped because
+        its disk is nearly low on space. Raises ClickException.
         """
         present = document_at(node)
         if (target := find(present, label)) is None:
@@ -146,9 +145,8 @@ class _BucketUndo:
         return {working[each]: Order(*head, slots, at_once, prefix, self._mode) for each, slots in shares.items()}
 
     def _follow(self, orders: Mapping[Member, Order], show: Callable[[float], None]) -> dict[Member, Progress]:
-        """Gives the orders, and waits until each has ended or its member has failed. Returns the last progress of each.
-
-        It returns early if a member reports an error, unless --partial lets the others make up for that.
+        """Gives the orders, and returns the last progress of each when it has ended or its member has failed. It returns early if
+        a member reports an error, unless --partial lets the others make up for that.
         """
         members = self._members
         ids = self._ask(orders, lambda member: ("RESTORE", msgspec.msgpack.encode(orders[member])))
@@ -165,10 +163,7 @@ class _BucketUndo:
         return reports
 
     def _judge(self, reports: Mapping[Member, Progress], keepers: Collection[Member]) -> None:
-        """Notes the members whose snapshots have failed. Raises ClickException if the undo cannot go on.
-
-        `keepers` are the members with whose snapshots the orders have begun.
-        """
+        """Notes which of the orders' `keepers` have failed. Raises ClickException if the undo cannot go on."""
         members = self._members
         if errors := {member: each.error for member, each in reports.items() if each.error and not each.failed_keeper}:
             raise click.ClickException(f"{failure_text(errors)}. {UNFINISHED}: run the command again")

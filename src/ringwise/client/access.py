@@ -51,9 +51,7 @@ class Access:
         self.tls = use_tls if isinstance(use_tls, tls.SSLContext) else self._tls_context() if use_tls else None
 
     def _without_credentials(self, address: str) -> str:
-        """Returns the host and port of an address. If the address is a URL, its user, password and scheme are added to
-        `options`.
-        """
+        """Returns the host and port of an address. The user, password and scheme of a URL are added to `options`."""
         if not isinstance(address, str) or "://" not in address:
             return address
         url = urlsplit(address)

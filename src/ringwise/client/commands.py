@@ -1,7 +1,4 @@
-"""Builds the bytes of requests, and turns replies into results.
-
-The client sends no HELLO, so replies are in RESP2.
-"""
+"""Builds the bytes of requests, and turns replies into results. The client sends no HELLO, so replies are in RESP2."""
 
 from __future__ import annotations
 
@@ -43,9 +40,7 @@ class Command[T]:
     queued: Sequence[Command[Any]] | None = None  # for an EXEC: the commands between MULTI and it
 
     def outcome(self, reply: object) -> T | errors.RingwiseError:
-        """Returns the result that a reply stands for. For an error reply, it returns the matching exception without raising
-        it.
-        """
+        """Returns the result that a reply stands for, or the exception for an error reply, without raising it."""
         if isinstance(reply, hiredis.ReplyError):
             return errors.of_reply(str(reply), write=self.write)
         return self.read(reply)
@@ -60,10 +55,7 @@ def as_bytes(text: Text, what: str) -> bytes:
 
 
 def checked_timeout(seconds: float) -> float:
-    """Returns `seconds` if it is a valid timeout, and raises TypeError or ValueError otherwise.
-
-    Negative seconds are allowed, since callers pass on the rest of their own time.
-    """
+    """Raises TypeError or ValueError for an invalid timeout. It may be negative, since callers pass on their time left."""
     _check_number(seconds, "timeout")
     if not -TIMEOUT_S_MAX <= seconds <= TIMEOUT_S_MAX:  # this refuses nan and infinity too
         raise ValueError(f"timeout is a number of seconds, at most {TIMEOUT_S_MAX}, not {seconds}")
@@ -79,9 +71,7 @@ def checked_interval(seconds: float) -> float:
 
 
 def checked_count(count: int, what: str, least: int, most: int = COUNT_MAX) -> int:
-    """Returns `count` as an int if it lies from `least` to `most`. Otherwise it raises TypeError or ValueError, whose message
-    calls the argument `what`.
-    """
+    """Returns `count` as an int, or raises TypeError or ValueError, whose message calls the argument `what`."""
     try:
         number = operator.index(count)
     except TypeError:
@@ -103,9 +93,7 @@ def _check_number(value: float, what: str) -> None:
 
 
 def milliseconds(ttl: float) -> bytes:
-    """Converts a time to live in seconds into the milliseconds of a PX option, at least 1. Raises TypeError or ValueError if
-    `ttl` is invalid.
-    """
+    """Converts seconds into the milliseconds of a PX option, at least 1. Raises TypeError or ValueError."""
     _check_number(ttl, "ttl")
     if not 0 < ttl <= TTL_S_MAX:
         raise ValueError(f"ttl is a number of seconds above 0 and at most {TTL_S_MAX}, not {ttl}; None: for ever")
@@ -121,9 +109,7 @@ def request[T](
     idempotent: bool = False,
     wait: float = 0.0,
 ) -> Command[T]:
-    """Builds a command from its arguments, with the prefix RW.AT if a consistency level is given. `read` turns its reply into
-    the result.
-    """
+    """Builds a command, with the prefix RW.AT if it has a level. `read` turns its reply into the result."""
     if level is not None:
         arguments = (b"RW.AT", _text(level, "level"), *arguments)
     return Command(pack(arguments), write, read, idempotent, wait)
@@ -203,9 +189,7 @@ def context_if_missing(key: Text, level: str | None) -> Command[bytes | None]:
 
 
 def merge(key: Text, value: bytes, level: str | None, seen: Reply) -> Command[Written]:
-    """Builds a put that replaces all siblings of the read `seen`. It keeps the time to live, content type and flags of the
-    first sibling.
-    """
+    """Builds a put that replaces all siblings of `seen`, with the time to live, content type and flags of the first."""
     return put(key, Value.checked(value, seen.content_type, seen.flags).living(seen.ttl), level, seen.context)
 
 

@@ -14,10 +14,7 @@ import hiredis
 
 
 class ConnectionState:
-    """Parses and counts the replies that a connection receives.
-
-    `usable` is False from a request's first byte until its last reply, and for ever once the connection is closed.
-    """
+    """Parses and counts replies. `usable` is False from a request's first byte until its last reply, and after a close."""
 
     def __init__(self) -> None:
         self.usable = True
@@ -30,9 +27,7 @@ class ConnectionState:
         self._reader = hiredis.Reader()
 
     def _begin(self, expected: int) -> None:
-        """Notes that `expected` requests are about to be sent. The connection is unusable until all their replies have
-        arrived.
-        """
+        """Notes that `expected` requests are about to be sent."""
         self.usable = False
         self.sent = True
         self.replies = []
@@ -40,9 +35,8 @@ class ConnectionState:
         self._progress_at = -inf
 
     def _feed(self, data: bytes) -> bool:
-        """Parses received bytes into `replies`, and returns whether all expected replies have arrived.
-
-        Raises HiredisError for invalid bytes, and ConnectionAbortedError if more arrives than was asked for.
+        """Parses received bytes into `replies`, and returns whether all have arrived. Raises HiredisError for invalid bytes, and
+        ConnectionAbortedError if more arrives than was asked for.
         """
         replies = self.replies
         known = len(replies)

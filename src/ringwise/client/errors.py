@@ -137,9 +137,7 @@ _NO_ROOM = "ERR max number of clients reached"
 
 
 def of_reply(line: str, *, write: bool) -> RingwiseError:
-    """Returns the exception for an error reply, by its first word. An unknown code in reply to a write gives UnknownOutcome,
-    since the write may have been applied.
-    """
+    """Chooses the exception by the first word. An unknown code after a write gives UnknownOutcome: it may be applied."""
     if line == _NO_ROOM:
         return Overloaded(line)
     if line.startswith(_DISCARDED):
@@ -157,10 +155,8 @@ def not_applied(error: BaseException) -> bool:
 
 @contextmanager
 def after_write(what: str) -> Iterator[None]:
-    """Turns an error of the block that says "nothing was written" into UnknownOutcome, or into WriteTimedOut after a timeout.
-
-    It wraps the later requests of a call that may have written already. `what` describes that earlier write for the message.
-    If `what` is empty, there was no such write, and errors pass unchanged.
+    """Wraps the later requests of a call that may have written `what` already, unless that is empty. An error that says "nothing
+    was written" becomes UnknownOutcome, or WriteTimedOut after a timeout.
     """
     try:
         yield

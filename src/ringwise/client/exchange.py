@@ -34,9 +34,7 @@ SILENT_S = 0.5
 
 
 class Exchange[T]:
-    """The commands of one call, with their outcomes so far. It decides which node is asked next, and which commands are sent
-    again.
-    """
+    """The commands of one call, with their outcomes so far."""
 
     def __init__(
         self, commands: Sequence[Command[T]], routing: Routing, deadline: float, patience: float = 0.0
@@ -57,9 +55,8 @@ class Exchange[T]:
         self._begun = 0.0
 
     def begin(self, now: float) -> float:
-        """Chooses the node for the next attempt, and returns the seconds to wait before that attempt.
-
-        If no attempt is left, each pending command gets its last error as its outcome, and `pending` becomes empty.
+        """Chooses the node for the next attempt, and returns the seconds to wait before it. If no attempt is left, each pending
+        command gets its last error as its outcome, and `pending` becomes empty.
         """
         pause = 0.0
         address = self._routing.pick(now, self._tried, self._spread)
@@ -92,9 +89,7 @@ class Exchange[T]:
 
     @property
     def connect_deadline(self) -> float:
-        """Returns the time by which the connection must be open: after half of the call's remaining time, so that another
-        node can still be tried.
-        """
+        """Returns when the connection must be open: after half of the time left, so that another node can still be tried."""
         return self._begun + (self.deadline - self._begun) / 2
 
     @property
@@ -113,11 +108,8 @@ class Exchange[T]:
         self.pending = self._apply_replies(replies)
 
     def lost(self, replies: Sequence[Any], cause: BaseException, now: float, *, sent: bool) -> None:
-        """Records that the connection failed, timed out or could not be opened, after the first pending commands got
-        `replies`.
-
-        `sent` says whether any byte of the commands was sent. The unanswered commands stay pending, except for a write that
-        was sent and is not idempotent, whose outcome is unknown.
+        """Notes that the connection has failed, timed out or not opened, after the first pending commands got `replies`. `sent`
+        says whether any byte of the commands was sent.
         """
         timed_out = isinstance(cause, TimeoutError)
         if not timed_out or now - self._begun >= SILENT_S:
@@ -145,19 +137,15 @@ class Exchange[T]:
         self.pending = again
 
     def unsent(self, error: RingwiseError) -> None:
-        """Ends all pending commands, because they cannot be sent to any node. Each gets its earlier error, or else `error`,
-        as its outcome.
-
-        The error is not raised, since earlier batches of the call may have been applied.
+        """Ends all pending commands with their earlier error, or else with `error`. That is not raised, since earlier batches of
+        the call may have been applied.
         """
         for index in self.pending:
             self.outcomes[index] = self._last.get(index, error)
         self.pending = []
 
     def _apply_replies(self, replies: Sequence[Any]) -> list[int]:
-        """Records the outcomes of the first pending commands, one for each reply. Returns the indexes of the commands that
-        are to be sent again.
-        """
+        """Notes the outcomes of the first pending commands, and returns the indexes of those that are to be sent again."""
         again: list[int] = []
         for index, reply in zip(self.pending, replies, strict=False):
             command = self._commands[index]

@@ -53,9 +53,7 @@ def results_by_key[K, T](keys: Sequence[K], outcomes: Sequence[T | RingwiseError
 
 
 def merged_reply(newest: Sibling, value: bytes, written: Written) -> Reply:
-    """Returns the reply that a read would give after `value` has replaced all siblings, provided that nobody else wrote
-    meanwhile.
-    """
+    """Returns what a read would give after `value` has replaced all siblings, if nobody else has written meanwhile."""
     assert written.version is not None and written.context is not None
     merged = Sibling(value, written.version, newest.stamp, newest.ttl, newest.content_type, newest.flags)
     return Reply((merged,), written.context)

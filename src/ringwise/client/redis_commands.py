@@ -37,9 +37,7 @@ _MAY_CHANGE = frozenset((b"write", b"admin", b"pubsub", b"noscript"))
 
 
 def checked_line(words: Sequence[Word]) -> Line:
-    """Returns the words of a command as bytes. Raises TypeError for what is no word, and ValueError if there are no words, or
-    if a pooled connection cannot serve the command.
-    """
+    """Returns the words as bytes. Raises TypeError for what is no word, and ValueError unless a pool can serve the command."""
     if isinstance(words, str | bytes):
         raise TypeError("a command is a sequence of words, such as ('INCR', 'views'), not one string")
     line = [_encoded(word) for word in words]
@@ -124,9 +122,8 @@ def _traits(info: list[Any], family_flags: list[bytes]) -> Traits:
 
 
 def keys_among(line: Line, positions: Sequence[int]) -> Command[list[int]]:
-    """Builds a COMMAND GETKEYS. Its result is those of the `positions` at which the line has a key.
-
-    The node answers with names, and a value may equal a key. So each of these words is replaced by a mark of its position.
+    """Builds a COMMAND GETKEYS, whose result is those of the `positions` that have a key. The node answers with names, and a
+    value may equal a key. So each of these words is replaced by a mark of its position.
     """
     marks = {at: b"\xff%d" % at for at in positions}
     marked = [marks.get(at, word) for at, word in enumerate(line)]

@@ -28,10 +28,7 @@ class _State:
 
 
 def parse_address(text: str) -> Address:
-    """Returns the host and the port of `host`, `host:port` or `[v6]:port`. The default port is 7379.
-
-    Raises TypeError or ValueError for anything else.
-    """
+    """Parses `host`, `host:port` or `[v6]:port`. Raises TypeError or ValueError for anything else."""
     if not isinstance(text, str):
         raise TypeError(f"an address is a str such as 127.0.0.1:7379, not {type(text).__name__}")
     host, colon, port = text.rpartition(":")
@@ -64,11 +61,7 @@ class Routing:
         return list(self._states)
 
     def pick(self, now: float, tried: Set[Address], spread: bool = False) -> Address | None:
-        """Returns the node to ask next, or None if all nodes are in `tried`.
-
-        It prefers the current node, or with `spread` a random node of the current node's data centre. A node that has failed
-        recently is chosen only if there is no other.
-        """
+        """Returns the node to ask next, or None if all are in `tried`. One that has failed recently comes last."""
         states = self._states
         current = self._current
         is_current_ready = current in states and states[current].retry_at <= now
@@ -94,9 +87,7 @@ class Routing:
         self._members_due = 0.0
 
     def answered(self, address: Address, spread: bool = False) -> None:
-        """Forgets the failures of a node that has answered. Later calls go to this node first, unless it only answered a
-        spread read.
-        """
+        """Forgets the node's failures. Later calls go to it first, unless it has only answered a spread read."""
         if not spread:
             self._current = address
         state = self._states.get(address)
@@ -108,9 +99,7 @@ class Routing:
         return 0.05 * float(1 << rounds) * (0.5 + self._rng.random())
 
     def wants_members(self, now: float) -> bool:
-        """Returns whether the caller should ask a node for the members now. After True, it returns False until the next
-        refresh is due.
-        """
+        """Returns whether to ask a node for the members now. After True, it returns False until the next refresh is due."""
         if now < self._members_due:
             return False
         self._members_due = now + MEMBERS_AGE_S
@@ -124,10 +113,8 @@ class Routing:
             self._states = {address: self._states.get(address) or _State() for address in order}
 
     def learn_datacenters(self, asked: Address, groups: Sequence[Iterable[str]]) -> None:
-        """Notes which nodes share a data centre. `groups` has the addresses of each data centre, as the node `asked` has
-        named them.
-
-        The first group is the data centre of `asked`, which may appear there under another address.
+        """Notes which nodes share a data centre. The first of the `groups` is that of the node `asked`, which has named them, and
+        may appear there under another address.
         """
         datacenters = [set(map(parse_address, group)) for group in groups]
         neighbours = {address: members for members in datacenters for address in members}

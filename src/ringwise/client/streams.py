@@ -56,9 +56,7 @@ def acknowledge(key: bytes, group: Text, ids: Iterable[str], level: str | None) 
 def claim(
     key: bytes, group: Text, consumer: Text, idle: float, start: bytes, count: int, level: str | None
 ) -> Command[tuple[bytes, list[StreamEntry]]]:
-    """Builds an XAUTOCLAIM that searches from the id `start`. Its result is the id at which to continue, and the claimed
-    entries.
-    """
+    """Builds an XAUTOCLAIM from the id `start` on. Its result is the id at which to continue, and the claimed entries."""
     names = (as_bytes(group, "group"), as_bytes(consumer, "consumer"))
     idle_ms = b"%d" % (checked_timeout(idle) * 1000)
     arguments = (b"XAUTOCLAIM", key, *names, idle_ms, start, b"COUNT", _number(count, "count", 1))

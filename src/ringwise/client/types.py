@@ -83,10 +83,8 @@ class Numbering:
         self.fresh = True  # the open increment was sent in one call only
 
     def begin(self, amount: int) -> int:
-        """Notes that an increment is about to be sent, and returns its sequence number. An unanswered increment keeps its
-        number.
-
-        Raises ValueError if the previous increment may have been counted, and had another amount.
+        """Returns the number for an increment that is about to be sent. An unanswered increment keeps its number. Raises
+        ValueError if the previous increment may have been counted, and had another amount.
         """
         _check_amount(amount)
         if self._open is not None and self._open != amount:
@@ -99,9 +97,7 @@ class Numbering:
         return self._last + 1
 
     def own(self, seq: int) -> int:
-        """Returns `seq`, a sequence number that the caller has chosen. Raises ValueError unless the caller has also named the
-        session.
-        """
+        """Returns `seq`, which the caller has chosen. Raises ValueError unless the caller has also named the session."""
         if not self._named:
             raise ValueError("numbers of your own need a session of your own: kv.counter(key, session=…)")
         return seq
@@ -120,9 +116,7 @@ class Numbering:
 
 
 def take_lock(key: bytes, owner: bytes, ttl: float) -> Command[bool]:
-    """Builds the SET NX that takes a lock. Its result is True if `owner` holds the lock now, also from an earlier try that
-    was not answered.
-    """
+    """Builds the SET NX of a lock. Its result is True if `owner` holds it now, also from an earlier, unanswered try."""
     arguments = (b"SET", key, owner, b"NX", b"GET", b"PX", milliseconds(ttl))
     return request(arguments, None, True, lambda before: before in (None, owner), idempotent=True)
 

@@ -66,10 +66,8 @@ async def wait_for_own_host(settings: Settings, stop: asyncio.Event) -> str | No
 
 
 async def _search_own_host(settings: Settings, resolver: Resolver) -> str:
-    """Returns the host at which peers reach this node, and retries for as long as there is no route to a seed.
-
-    A node that is already a member ignores its seeds after MEMBER_WAIT_S. They may be gone for good, and only a running node
-    can recover the cluster (T8).
+    """Retries `own_host` for as long as there is no route to a seed. A member ignores its seeds after MEMBER_WAIT_S, because they
+    may be gone for good, and only a running node can recover the cluster (T8).
     """
     loop = asyncio.get_running_loop()
     is_told = False
@@ -116,10 +114,7 @@ def peer_address(settings: Settings, host: str) -> tuple[str, int]:
 
 
 def member_of(settings: Settings, node: NodeId, host: str) -> Member:
-    """Returns the description of this node for the topology document, with the addresses that it advertises.
-
-    `host` is where its peers reach it. Raises StartError if an advertised port would be out of range.
-    """
+    """Describes this node for the topology document. Raises StartError if an advertised port would be out of range."""
     client_host, port = settings.advertise_clients or ("", None)
     shift = (port or settings.port) - settings.port
     http_port = settings.advertise_http_port or settings.http_port + shift
@@ -143,11 +138,7 @@ def member_of(settings: Settings, node: NodeId, host: str) -> Member:
 
 
 async def _sources(address: tuple[str, int], family: socket.AddressFamily, resolver: Resolver) -> list[str]:
-    """Returns the local addresses from which this machine would send to `address`, or [] if the name is unknown or has no
-    route.
-
-    It finds them by connecting a datagram socket, which sends nothing.
-    """
+    """Returns the local addresses from which this machine would send to `address`. It sends nothing to find them."""
     host, port = address
     try:
         targets = [each for each in await resolver.resolve(host) if family_of(each) == family]

@@ -34,9 +34,7 @@ ADDRESS_PAUSE_MS = 1_000.0  # before this node proposes its new address again
 
 
 class Admission:
-    """Makes a starting node a member: it founds a cluster, joins one, or resumes its membership. It ends early when `stop` is
-    set.
-    """
+    """Makes a starting node a member. It ends early when `stop` is set."""
 
     def __init__(self, node: Node, peers: Peers, turn: Turn, settings: Settings, stop: asyncio.Event) -> None:
         self.dials_members = node.topology.document is None  # a member first checks its seeds
@@ -47,10 +45,8 @@ class Admission:
         self._stop = stop
 
     async def run(self) -> None:
-        """Founds, joins or rejoins a cluster, and returns when the node is a member and has saved the topology.
-
-        It returns early if the node is stopped, was replaced, or runs on a copied directory. Raises StartError if the node is
-        refused.
+        """Returns when the node is a member and has saved the topology, or raises StartError if the node is refused. It returns
+        early if the node is stopped, was replaced, or runs on a copied directory.
         """
         node = self._node
         settings = self._settings
@@ -95,10 +91,7 @@ class Admission:
         await self._turn.ended()
 
     async def _wait_for_room(self) -> None:
-        """Waits until the disk has room to copy the node's data again, if healing has set its old data aside (T10).
-
-        Only then does the node ask to join.
-        """
+        """Waits until the disk has room to copy the node's data again, if healing has set its old data aside (T10)."""
         directory = self._settings.data_dir
         is_told = False
         while last_set_aside(directory) and not self._stop.is_set():
@@ -116,11 +109,8 @@ class Admission:
         self._node.conditions.clear("refill_lacks_room")
 
     async def _scout(self) -> list[Dialer]:
-        """Contacts all member addresses in the stored topology, if this member has started at a new address, and returns
-        their dialers.
-
-        It waits until each has answered or failed, and returns [] if the member has not moved. Without this, the copies of a
-        whole cluster would find each other through their seeds, and never hear of their originals (T9).
+        """If this member has a new address, dials all stored addresses, and returns the dialers when each has an outcome.
+        Otherwise the copies of a whole cluster would find each other through their seeds, and never hear of their originals (T9).
         """
         node = self._node
         members = self._node.topology.members
@@ -138,10 +128,8 @@ class Admission:
         return scouts
 
     async def _wait_for_introduction(self, scouts: list[Dialer]) -> None:
-        """Waits while this moved node finds running members at the old addresses (`scouts`) to which its `--join` seeds do
-        not lead.
-
-        The node may then be a copy of a member's directory, so the commands of clients fail meanwhile (T9).
+        """Waits while the `scouts` find running members to which the seeds of this moved node do not lead. Its directory may then
+        be a copy, so the commands of clients fail meanwhile (T9).
         """
         node = self._node
         introduction = self._peers.introduction
@@ -197,11 +185,7 @@ class Admission:
             await asyncio.sleep(POLL_S)
 
     async def _join(self) -> None:
-        """Asks the seeds for admission until this empty node has a topology, or founds the cluster if the other empty nodes
-        choose it.
-
-        It logs why it waits, and raises StartError for a refusal that no further attempt could change.
-        """
+        """Asks the seeds until this empty node is admitted, or founds the cluster if the other empty nodes choose it."""
         node = self._node
         paxos = self._node.paxos
         peers = self._peers
@@ -280,10 +264,7 @@ class Admission:
         return ", ".join(map(address_text, self._settings.seeds))
 
     def _update_address(self, document: Document) -> None:
-        """Proposes a topology with this node's current address, if the document has another address for it.
-
-        Raises ChangeRefused if the document cannot accept this node.
-        """
+        """Proposes this node's address if the document has another. Raises ChangeRefused if it cannot accept the node."""
         if join(document, self._node.member) is not None:
             self._propose_address()
 

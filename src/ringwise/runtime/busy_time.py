@@ -21,11 +21,7 @@ class _Times(NamedTuple):
 
 
 class BusyTime:
-    """Measures how long the process has computed or waited for a processor.
-
-    Create and use it on the thread of the event loop. It keeps its file open, so that it works when no file descriptor is
-    free.
-    """
+    """Create and use this on the event loop's thread. It keeps its file open, so it works when no descriptor is free."""
 
     def __init__(self) -> None:
         self._file = os.open(_STATISTICS, os.O_RDONLY) if _STATISTICS.exists() else None

@@ -8,10 +8,7 @@ from pathlib import Path
 
 
 def cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
-    """Yields each memory limit of this process's control groups, in bytes.
-
-    `memory.high` counts as a limit too, because the kernel throttles the process above it.
-    """
+    """Yields each memory limit in bytes. `memory.high` is one, too, because the kernel throttles the process above it."""
     for group in _groups("memory", root):
         for limit in _words(group, "memory.max", "memory.high", "memory.limit_in_bytes"):
             if limit.isdigit():

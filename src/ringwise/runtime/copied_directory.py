@@ -16,9 +16,7 @@ from ringwise.storage.identity import TOPOLOGY_FILE, summary_of
 
 
 class CopiedDirectory(StartError):
-    """The node ends because its data directory is a copy. Another start would be refused too, so supervisors do not restart
-    it.
-    """
+    """The node's directory is a copy. Another start would be refused too, so supervisors do not restart the node."""
 
     code = 78  # EX_CONFIG
 
@@ -61,11 +59,8 @@ def refusal_of(
     document: Document | None,
     rival_address: tuple[str, int] | None = None,
 ) -> CopiedDirectory:
-    """Returns the error that tells the operator that this node's directory is an outdated copy or a duplicate, and what to
-    do.
-
-    `witness` is the name of the member that has refused this node. `rival_address` is where that member knows another
-    directory of the same node to run.
+    """Returns the error that tells the operator what to do about a copied directory. `witness` names the member that has refused
+    this node, and `rival_address` is where that member knows another directory of this node to run.
     """
     directory = settings.data_dir
     name = verdict.name

@@ -31,10 +31,7 @@ class Credentials:
     """The passwords and TLS certificates that clients and peers must show, and that this node shows."""
 
     def __init__(self, settings: Settings, host: str, make_worker: Callable[[], ThreadWorker]) -> None:
-        """Reads the password and certificate files, and raises StartError if any is unusable.
-
-        `host` is the host that clients are told, for which the certificate should be valid.
-        """
+        """Reads the files, and raises StartError if any is unusable. The certificate should be valid for `host`."""
         self._files = settings.password_file, settings.admin_password_file
         self._certificates = certificates = _certificates(settings, host)
         self.tls = certificates.clients if certificates is not None else None
@@ -47,10 +44,7 @@ class Credentials:
 
     @property
     def authenticator(self) -> Callable[[bool], Authenticator] | None:
-        """Returns a function that makes the authenticator for a peer link, or None if the cluster has no credentials.
-
-        The function's argument says whether this node has dialled the link.
-        """
+        """Returns the factory of a link's authenticator, or None without credentials. Its argument says if this node dials."""
         if self._certificates is not None:
             return self._certificates.authenticator
         return (lambda dials: PasswordAuthenticator(self._peer_keys, dials=dials)) if self._peer_keys else None
@@ -65,7 +59,6 @@ class Credentials:
             asyncio.get_running_loop().call_later(CERTIFICATE_CHECK_S, self.watch, peers, conditions)
 
     def reload(self, peers: Peers, conditions: Conditions) -> None:
-        """Reads the certificate and password files again. If a file is unusable, the previous credentials stay in use."""
         log.info("reloading")
         self._refresh_certificates(peers, conditions)
         if self.passwords is not None:
@@ -80,9 +73,7 @@ class Credentials:
             peers.distrust()
 
     def _lines(self) -> tuple[list[str], list[str]]:
-        """Returns the lines of the password file, and those of the admin password file. Raises StartError if a file is
-        unusable.
-        """
+        """Returns the lines of the password file and of the admin password file. Raises StartError."""
         file, admin_file = self._files
         admin_lines = password_lines(admin_file, "--admin-password-file") if admin_file is not None else []
         return password_lines(file) if file is not None else [], admin_lines
@@ -97,11 +88,7 @@ class Credentials:
         return [peer_key(line) for line in counted]
 
     def _read_passwords(self) -> _Read:
-        """Reads the password files and installs their hashes. Returns the passwords, the admin passwords and the keys for
-        peers.
-
-        It runs in the thread of the password checks, and raises StartError if a file is unusable.
-        """
+        """Reads the password files and installs their hashes, in the thread of the password checks. Raises StartError."""
         assert self.passwords is not None
         lines, admin_lines = self._lines()
         self.passwords.set_hashes(lines, admin_lines)
@@ -123,9 +110,7 @@ class Credentials:
 
 
 def _certificates(settings: Settings, host: str) -> Certificates | None:
-    """Loads the node's TLS certificates, or returns None if TLS is not configured. Raises StartError if a file is missing or
-    unusable.
-    """
+    """Loads the certificates, or returns None without TLS. Raises StartError if a file is missing or unusable."""
     certificate = settings.tls_cert
     key = settings.tls_key
     authority = settings.tls_ca

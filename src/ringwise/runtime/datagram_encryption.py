@@ -26,8 +26,6 @@ WINDOW = 4_096
 
 
 class DatagramCipher:
-    """Encrypts gossip datagrams with this node's key, and decrypts those of its peers with their keys."""
-
     def __init__(self, node: NodeId) -> None:
         self._node = node
         self._last_number = 0
@@ -50,16 +48,13 @@ class DatagramCipher:
             sender.is_trusted = True
 
     def encrypt(self, payload: bytes, receiver: NodeId) -> bytes:
-        """Returns an encrypted and numbered datagram with the payload, which only the node `receiver` will accept."""
         self._last_number += 1
         number = self._last_number.to_bytes(NUMBER_BYTES, "big")
         head = self._node + number
         return head + self._cipher.encrypt(_nonce(number), payload, head + receiver)
 
     def decrypt(self, datagram: bytes) -> bytes | None:
-        """Returns the payload of a datagram, or None if it is forged, repeated, too old, for another node, or from an
-        untrusted sender.
-        """
+        """Returns the payload, or None if the datagram is forged, repeated, too old, for another node, or not trusted."""
         head = datagram[:HEAD_BYTES]
         sender = self._senders.get(head[:NODE_ID_BYTES])
         if sender is None or not sender.is_trusted or len(datagram) < OVERHEAD_BYTES:
@@ -83,9 +78,7 @@ class _Sender:
         self._window = 0  # bit i stands for the number newest - i
 
     def accept(self, number: int) -> bool:
-        """Records that the datagram with this number has arrived. Returns False if the number has arrived before, or is too
-        old to tell.
-        """
+        """Notes the arrival of a number. Returns False if it has arrived before, or is too old to tell."""
         ahead = number - self._newest
         if ahead > 0:
             self._newest = number

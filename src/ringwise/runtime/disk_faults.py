@@ -38,10 +38,7 @@ _REMEDIES = {
 
 
 def start_error(error: Exception, directory: Path, name: str) -> StartError:
-    """Converts an error from opening the data directory into a StartError that tells the operator what to do.
-
-    `name` is the value of `--name`, or empty.
-    """
+    """Turns an error from opening the data directory into one with a remedy. `name` is that of `--name`, or empty."""
     for number, remedy in _REMEDIES.items():
         if os.strerror(number).lower() in str(error).lower():  # uvloop writes it in lower case.
             return StartError(f"{error}: {remedy.format(directory)}")
@@ -60,10 +57,8 @@ def start_error(error: Exception, directory: Path, name: str) -> StartError:
 
 
 def check_engine_files(directory: Path) -> None:
-    """Checks the engines' files in a directory on which a node has run before.
-
-    Raises PermissionError if a file is unreadable, and EngineDamaged if the RocksDB database is missing. RocksDB itself would
-    create an empty database in its place, and opens most SSTables only when they are read.
+    """Raises PermissionError if a file of an engine is unreadable, and EngineDamaged if RocksDB's database is missing. RocksDB
+    itself would create an empty database in its place, and opens most SSTables only when they are read.
     """
     for file in (*directory.glob(f"{LSM_DIRECTORY}/*"), *directory.glob(f"{BTREE_DIRECTORY}/*")):
         if not os.access(file, os.R_OK):
@@ -90,7 +85,7 @@ class DiskWatch:
         self._timer: asyncio.TimerHandle | None = None
 
     def check(self) -> None:
-        """Updates the warning of a slow disk and the size of the reserve file, now and then every second until `stop`."""
+        """Updates the warning and the reserve file, now and then every second until `stop`."""
         self._timer = asyncio.get_running_loop().call_later(CHECK_S, self.check)
         if self._disk.syncs.was_slow_since(time.monotonic() - SLOW_SHOWN_S):
             self._conditions.set(
@@ -114,9 +109,7 @@ class DiskWatch:
             self._timer.cancel()
 
     def _set_reserve(self, wanted: int) -> int:
-        """Resizes the reserve file to `wanted` bytes, deleting it for 0, and returns its size. It does not grow on a nearly
-        full disk.
-        """
+        """Resizes the reserve file to `wanted` bytes, and returns its size. It does not grow on a nearly full disk."""
         file = self._disk.path / RESERVE_FILE
         if not wanted:
             file.unlink(missing_ok=True)

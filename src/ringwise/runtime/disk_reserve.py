@@ -39,9 +39,7 @@ STEP_BYTES_MIN = 64 * 1024
 
 
 def compaction_room(settings: Settings) -> int | None:
-    """Returns how many bytes of the disk's reserve this node's compactions may use, or None if the size of the disk is
-    unknown.
-    """
+    """Returns how many bytes of the reserve this node's compactions may use, or None if the disk has no known size."""
     if settings.reserve_mb is not None:
         reserve_bytes = settings.reserve_mb * MEBIBYTE
     elif total_bytes := shutil.disk_usage(settings.data_dir).total:
@@ -60,10 +58,7 @@ class _Measurement(NamedTuple):
 
 
 class ReserveWatch:
-    """Measures the disk's free space and the reserve that the node needs there, more often as the room shrinks.
-
-    It needs a worker of its own, so that no compaction delays a measurement.
-    """
+    """Repeats the measurement. It needs a worker of its own, so that no compaction delays it."""
 
     def __init__(
         self,
@@ -88,10 +83,7 @@ class ReserveWatch:
         self._is_stopped = False
 
     def start(self) -> None:
-        """Starts the periodic measurements. Call it in a turn.
-
-        The first measurement ends before it returns, so that a node with a full disk accepts no more data after a restart.
-        """
+        """Call this in a turn. It measures once before it returns, so a node that restarts on a full disk refuses data."""
         self._measured(self._job()())
 
     async def close(self) -> None:
@@ -129,10 +121,7 @@ class ReserveWatch:
         return _Measurement(own, compaction, position, erasures, time.thread_time() - began_s)
 
     def _measure_exactly(self) -> tuple[int, int]:
-        """Returns the free bytes of the disk, and the bytes that running flushes and compactions have already written.
-
-        It lists the files and may wait for the disk, so it is used only when room is short.
-        """
+        """Returns the free bytes, and those that running flushes and compactions have written. It may wait for the disk."""
         engine = self._engine
         disk = self._disk
         free_before = disk.free_bytes()
@@ -161,10 +150,7 @@ class ReserveWatch:
         return self._flushed.erasures != last.erasures
 
     def _judge(self, last: _Measurement) -> None:
-        """Estimates the disk's room from the last measurement and the bytes logged since, and tells the node and the store.
-
-        The store then frees space if necessary. The estimate is repeated when the log has grown by a share of the room.
-        """
+        """Estimates the room from the last measurement and the bytes logged since, and tells the node and the store."""
         if self._is_stopped:
             return
         store = self._store

@@ -22,17 +22,13 @@ ENGINE_MAX = 1_024
 
 
 class FileLimits(NamedTuple):
-    """How many files each part of the node may have open."""
-
     clients: int
     http: int  # separate, so that `/ready` and `/metrics` answer when Redis clients have used up their part
     engine: int  # SSTables that stay open; the engine opens others when it needs them
 
 
 def divide_files(limit: int) -> FileLimits:
-    """Divides the process's limit of open files among Redis clients, HTTP clients and the engine. Raises StartError if it is
-    too low.
-    """
+    """Divides the process's limit of open files. Raises StartError if it is too low."""
     engine = min(ENGINE_MAX, max(ENGINE_MIN, limit // 8))
     http = min(HTTP_MAX, max(HTTP_MIN, limit // 16))
     clients = min(CLIENTS_MAX, limit - OWN_FILES - engine - http)

@@ -74,9 +74,8 @@ class FlushedData:
         worker: ThreadWorker,
         enter_turn: Callable[[], None],
     ) -> None:
-        """Loads the notes of earlier flushes, and lets the store hold the rows that no snapshot has yet. Raises OSError.
-
-        `worker` must have exactly one thread, because the work on files relies on its order.
+        """Loads the notes of earlier flushes, and lets the store hold the rows that no snapshot has yet. Raises OSError. `worker`
+        must have exactly one thread, because the work on files relies on its order.
         """
         self._directory = settings.data_dir.absolute() / DIRECTORY
         self._keep_ms = settings.undo_minutes * 60_000
@@ -109,19 +108,14 @@ class FlushedData:
         store.held.update(*(note.prefixes for note in self._held()))
 
     def resume(self, epoch: int) -> None:
-        """Drops the notes of flushes that are later than `epoch`, which is that of the node's stored topology document.
-
-        A crash may have lost the document of a flush. The node then hears of that flush again.
-        """
+        """Drops the notes that are later than `epoch`, that of the stored topology. The node hears of these flushes again."""
         for note in self._held():
             if note.epoch > epoch:
                 self._store.held -= note.prefixes
                 self._forget([note.epoch])
 
     async def close(self) -> None:
-        """Gives up the snapshot that is being made, and closes the open one. The next start makes the unfinished snapshot
-        again.
-        """
+        """Closes the open snapshot, and gives up the one that is being made. The next start makes that again."""
         self._is_closed = True
         if self._saving is not None:
             self._saving.cancel()
@@ -141,9 +135,7 @@ class FlushedData:
 
     def hold(self, before: Document, after: Document, ended: Collection[bytes]) -> None:
         """Writes the note of a flush, and lets the store hold the rows of the `ended` incarnations. Call it before the store
-        hears of the flush.
-
-        It keeps nothing if undo is off, if the disk lacks room, or if the buckets are caches.
+        hears of the flush. It keeps nothing if undo is off, if the disk lacks room, or if the buckets are caches.
         """
         is_flush = not after.restoring  # A restore replaces the incarnations of an empty cluster.
         if not (is_flush and self._keep_ms) or after.epoch in self.notes:
@@ -213,10 +205,8 @@ class FlushedData:
         return bool(self._urgent) and (self._store.is_purging or not self._urgent.isdisjoint(self._store.held))
 
     async def snapshot_of(self, flush: int) -> tuple[Path, Document]:
-        """Waits until a snapshot has the rows of a flush. Returns its directory, and the topology document from before the
-        flush.
-
-        Raises Refused if the node does not keep the flush.
+        """Waits for the snapshot of a flush, and returns its directory and the topology from before the flush. Raises Refused if
+        the node does not keep the flush.
         """
         epoch = self._epoch_of(flush)
         self.hurry()
@@ -264,11 +254,9 @@ class FlushedData:
         return self._opened[1]
 
     def opened(self, flush: int) -> OpenSnapshot | None:
-        """Returns the snapshot of a flush, if it is open."""
         return self._opened[1] if self._opened is not None and self._opened[0] == self._epoch_of(flush) else None
 
     def close_snapshot(self) -> None:
-        """Has the worker close the open snapshot, if there is one."""
         if self._opened is not None:
             self._worker.submit(self._opened[1].give_up, _log_failure)
         self._opened = None
@@ -296,9 +284,7 @@ class FlushedData:
         return self.notes[epoch].document
 
     async def erase(self) -> int:
-        """Erases all flushed data, and returns the number of flushes. It ends when the store has purged their rows, or has
-        failed to.
-
+        """Erases all flushed data, and returns the number of flushes when the store has purged their rows, or has failed to.
         Raises OSError if a file cannot be deleted.
         """
         count = len(self.notes)
@@ -335,9 +321,7 @@ class FlushedData:
         return not lacks_room(space, fixed_bytes + ceil(share * space.stored_bytes))
 
     def _btree_copy_bytes(self) -> int:
-        """Returns the room that the members on this file system need to copy their B-trees at once, since these cannot be
-        linked.
-        """
+        """Returns the bytes that the members on this file system need to copy their B-trees, which cannot be linked."""
         engine = self._engine
         return engine.btree.file_bytes * self._space.stored_bytes // max(1, engine.table_bytes) if engine.btree else 0
 
@@ -427,9 +411,7 @@ class FlushedData:
         return note.epoch in self.notes
 
     async def _write_snapshot(self, notes: list[FlushNote], snapshot: Path) -> bool:
-        """Makes a durable snapshot with the rows of these notes. Returns False if it has given up, because all of them were
-        erased meanwhile.
-        """
+        """Makes a durable snapshot with the rows of these notes. Returns False if all notes were erased meanwhile."""
         engine = self._engine
         space = self._space
         copied = self._btree_copy_bytes()
@@ -449,9 +431,7 @@ class FlushedData:
         return True
 
     async def _run[T](self, work: Callable[[], T], *, after_flush: bool = False) -> T:
-        """Runs `work` in a thread, and returns its result. With `after_flush`, it runs when the engines have all writes so
-        far.
-        """
+        """Runs `work` in a thread. With `after_flush`, it runs when the engines have all writes so far."""
         if after_flush:
             self._enter_turn()
         return await result_of(self._store.checkpoint if after_flush else self._worker.submit, work)

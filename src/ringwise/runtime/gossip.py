@@ -38,8 +38,6 @@ def _age_ms(sock: socket.socket) -> float:
 
 
 class GossipSocket:
-    """The UDP socket that sends and receives a node's gossip datagrams. It is open from `listen` to `close`."""
-
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
@@ -50,9 +48,7 @@ class GossipSocket:
         cipher: DatagramCipher | None = None,
         port_offset: Callable[[bytes], int] = lambda _: 0,
     ) -> None:
-        """Prepares the socket, without opening it.
-
-        `partition` returns the direction that `ringwise dev partition` currently cuts off: one of `peers.DIRECTIONS`, or "".
+        """`partition` returns the direction that `ringwise dev partition` cuts off: one of `peers.DIRECTIONS`, or "".
         `port_offset` returns what to add to a member's peer port.
         """
         self._port_offset = port_offset
@@ -89,9 +85,7 @@ class GossipSocket:
             sock.close()
 
     def flush(self) -> None:
-        """Sends the datagrams that the gossip protocol has queued, encrypted if there is a cipher. Any that cannot be sent
-        are dropped.
-        """
+        """Sends the datagrams that gossip has queued, and drops those that cannot be sent."""
         if not self._handler.datagrams:
             return
         datagrams = self._handler.datagrams[:]
@@ -138,7 +132,5 @@ class GossipSocket:
                 self.failed += 1
 
     def _address_of(self, host: str, family: socket.AddressFamily) -> str | None:
-        """Returns a cached IP address of the host in this address family, or None if none is known yet. It never waits for
-        DNS.
-        """
+        """Returns a cached IP address of the host in this family, or None. It never waits for DNS."""
         return next((each for each in self._resolver.known(host) if family_of(each) == family), None)

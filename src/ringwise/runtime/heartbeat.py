@@ -32,9 +32,7 @@ def beat_for_systemd() -> None:
 
 
 def beat_for_supervisor() -> None:
-    """Starts to send heartbeats to the supervisor from the event loop, if stdin is a socket, which is how a supervisor asks
-    for them.
-    """
+    """Starts to send heartbeats to the supervisor, if that asks for them by making stdin a socket."""
     stdin = sys.stdin.fileno()
     if stat.S_ISSOCK(os.fstat(stdin).st_mode):
         _beat(socket.socket(fileno=os.dup(stdin)), b".", "", SUPERVISOR_INTERVAL_S)

@@ -10,8 +10,6 @@ BOUNDS_S = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.
 
 
 class Histogram:
-    """The number of durations in each bucket, and their sum in seconds."""
-
     __slots__ = ("_counts", "sum_s")
 
     def __init__(self) -> None:
@@ -19,13 +17,10 @@ class Histogram:
         self.sum_s = 0.0
 
     def add(self, duration_s: float, count: float = 1.0) -> None:
-        """Adds a duration in seconds to the histogram, `count` times."""
         self._counts[bisect_left(BOUNDS_S, duration_s)] += count
         self.sum_s += duration_s * count
 
     def buckets(self) -> list[tuple[str, float]]:
-        """Returns each upper bound in seconds, as text, with the number of durations up to it. The last bound is "+Inf", and
-        counts all.
-        """
+        """Returns each upper bound in seconds, as text, with the number of durations up to it. The last bound is "+Inf"."""
         bounds = [*map(repr, BOUNDS_S), "+Inf"]
         return list(zip(bounds, accumulate(self._counts), strict=True))

@@ -63,8 +63,6 @@ CONGESTED_PAUSE_S = 0.01
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """The limits of the HTTP port on connections, sizes, memory and time."""
-
     connections_max: int = 1000  # some 20 KiB each; HTTP clients pool connections, and the Redis port allows more
     head_bytes_max: int = 96 * 1024  # one request's line and headers; a context may take 8 KiB of it
     line_bytes_max: int = 64 * 1024  # the longest key, with three bytes for each of its own, and a context
@@ -141,9 +139,7 @@ class _Connection(web.RequestHandler):
         return SHUT if client_end(self.transport.get_extra_info("socket").fileno()) != OPEN else OPEN
 
     def _check_pending(self, size: int) -> None:
-        """Counts `size` received bytes, and closes the connection if a request's head is too long, or too much is pipelined
-        behind a request.
-        """
+        """Counts received bytes, and closes the connection if a head is too long, or too much is pipelined behind a request."""
         waits = not self._request_count or (self._waiter is not None and not self._waiter.done())
         request = self._current_request
         busy = not waits and request is not None and request.content.is_eof()
@@ -166,10 +162,8 @@ class _Connection(web.RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """Returns a JSON error response that closes the connection: 400 or 431 for malformed HTTP, and 500 for a bug, which
-        is logged.
-
-        Raises ConnectionError instead if the client is gone, or part of an answer has already been sent.
+        """Returns a JSON error that closes the connection: 400 or 431 for malformed HTTP, and 500 for a bug, which is logged.
+        Raises ConnectionError instead if the client is gone, or part of an answer has been sent.
         """
         if isinstance(exc, ConnectionError) and self.has_closed():
             raise exc  # The client is gone, and aiohttp ends its connection without a word.
@@ -191,8 +185,6 @@ def _malformed(error: HttpProcessingError) -> Refusal:
 
 
 class _Server(web.Server):
-    """Creates connections with limits."""
-
     def __init__(self, server: HttpServer) -> None:
         super().__init__(server.handle, handler_cancellation=True)
         self._http = server
@@ -273,10 +265,7 @@ class HttpServer:
             self._accept(listener)
 
     def _accept(self, listener: socket.socket) -> None:
-        """Accepts a batch of waiting connections, and starts a task to set up each.
-
-        A server of the event loop would accept only one connection in each turn, which is too few when turns are long.
-        """
+        """Accepts many connections at once. A server of the event loop would accept one in each turn, which may be long."""
         self._turn.enter()
         for accepted in self._acceptor.accept_some(listener, self._node.now.now_ms):
             self._handshakes.add(task := self.loop.create_task(self._connect(accepted)))
@@ -308,9 +297,7 @@ class HttpServer:
             self.loop.add_reader(listener, self._accept, listener)
 
     async def drain(self, timeout_s: float) -> None:
-        """Closes the listeners and refuses new requests. Then waits at most `timeout_s` until the running requests are
-        answered.
-        """
+        """Refuses new connections and requests, and waits at most `timeout_s` until the running requests are answered."""
         self._stopping = True
         while self._listeners:
             self.loop.remove_reader(listener := self._listeners.pop())
@@ -324,10 +311,7 @@ class HttpServer:
         return "this node is stopping" if self._stopping else None
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Serves one HTTP request: checks the login, reads the body, runs the request, and sends the answer.
-
-        A refusal is sent as an error response. If the client does not read the answer in time, its connection is aborted.
-        """
+        """Serves one request. If the client does not read the answer in time, its connection is aborted."""
         connection = cast(_Connection, request.protocol)
         memory = _Memory(self, connection)
         began_s = time.monotonic()
@@ -367,10 +351,8 @@ class HttpServer:
             memory.release()
 
     async def _answer_about_keys(self, connection: _Connection, match: Match, rights: Rights) -> Answer:
-        """Waits for a permit from admission control (B7), and then runs a request on keys and returns its answer.
-
-        If the request is a write that its client has given up, it closes the connection and raises ConnectionResetError
-        instead (R22).
+        """Runs a request on keys when admission control permits it (B7). If the client has given up its write by then, it closes
+        the connection and raises ConnectionResetError instead (R22).
         """
         patience = connection.patience
         permit = _Permit(self, match, patience)
@@ -389,10 +371,8 @@ class HttpServer:
             permit.leave()
 
     async def _log_in(self, request: web.BaseRequest) -> Rights:
-        """Returns the rights of the request's user, or raises Refusal if a needed password is missing or wrong, or cannot be
-        checked now.
-
-        Paths that are open to load balancers need no password, and then get the rights OF_NOBODY.
+        """Returns the rights of the request's user. Raises Refusal if a needed password is missing or wrong, or cannot be checked
+        now. Paths that are open to load balancers need no password, and then get the rights OF_NOBODY.
         """
         node = self._node
         clients = self._clients
@@ -420,10 +400,8 @@ class HttpServer:
         raise unauthorized("the user or the password is wrong")
 
     async def _body(self, request: web.BaseRequest, limit: int, memory: _Memory) -> bytes:
-        """Reads and returns the whole body of a request, and charges it to `memory`.
-
-        Raises Refusal if the body has more than `limit` bytes, arrives too slowly, is malformed, or does not fit into the
-        memory for requests. The client waits while the node reads, so it may give up meanwhile (R22).
+        """Reads the whole body, and charges it to `memory`. The client may give up meanwhile (R22). Raises Refusal if the body
+        has more than `limit` bytes, arrives too slowly, is malformed, or does not fit into the memory for requests.
         """
         connection = memory.connection
         self._turn.enter()
@@ -459,7 +437,7 @@ class HttpServer:
 
 
 class _Permit:
-    """Represents one HTTP request in admission control, which limits how many requests run at once (B7)."""
+    """The place of one HTTP request in admission control (B7)."""
 
     __slots__ = ("_admitted", "_match", "_server", "patience")
 
@@ -475,10 +453,8 @@ class _Permit:
         return self._server._admission.enter(self)
 
     async def wait(self) -> None:
-        """Waits until admission control admits the request, or drops it.
-
-        If the client disconnects, aiohttp cancels the wait. Admission control is then told, and the request goes on waiting,
-        as the commands of a Redis connection do.
+        """Waits until admission control admits or drops the request. If the client disconnects, aiohttp cancels the wait. The
+        request then goes on waiting, as the commands of a Redis connection do.
         """
         self._admitted = self._server.loop.create_future()
         try:
@@ -519,11 +495,8 @@ class _Memory:
         self.deadline: asyncio.Timeout | None = None  # of the body
 
     def reserve(self, size: int, *, may_refuse: bool = True) -> None:
-        """Charges `size` more bytes to this request. If there is no room, it first cuts off other bodies that have been
-        arriving for long.
-
-        If that is not enough, it raises Refusal (503), unless `may_refuse` is False. The answer to a write must not be
-        refused, because 503 says that nothing was applied.
+        """Charges `size` more bytes to this request. For room, it cuts off slow bodies, and then raises Refusal (503) if
+        `may_refuse`. The answer to a write must not be refused, because 503 says that nothing was applied.
         """
         server = self._server
         while not self._has_room(size):
@@ -547,10 +520,8 @@ class _Memory:
         return taken + size <= limit or self._bytes + size <= SMALL_BODY_BYTES or taken - self._bytes <= limit // 16
 
     def _cut_off(self) -> bool:
-        """Makes the reading of this request's body time out now, and frees its memory, if it has been arriving for
-        `body_yields_s`.
-
-        Returns whether it did so.
+        """Times this request's body out and frees its memory, if it has been arriving for `body_yields_s`. Returns whether it
+        did.
         """
         server = self._server
         now_s = server.loop.time()

@@ -337,19 +337,15 @@ class NodeJobs:
         return {file.name: path for file, path in zip(files, paths, strict=True)}
 
     async def _link_outgoing(self, backup: str, document: Document) -> tuple[Path, Document]:
-        """Takes a snapshot of hard links within the data directory, from where it is copied. Returns its path and its
-        topology document.
-        """
+        """Takes a snapshot of hard links within the data directory, to be copied. Returns its path and its topology document."""
         await self._remove_outgoing()
         await self._run(partial(self._outgoing.mkdir, mode=0o700))
         snapshot, _ = await self._run(partial(begin_snapshot, self._outgoing, backup, self._node.name, self._node.id))
         return snapshot, await self._take_snapshot(backup, document, snapshot, None)
 
     async def _take_snapshot(self, backup: str, document: Document, snapshot: Path, previous: Path | None) -> Document:
-        """Takes a snapshot of the engines, and returns the topology document for its manifest.
-
-        That document knows of every flushed bucket whose rows the snapshot may lack. Raises Refused if the steps are not
-        paused, or if the layout has changed meanwhile.
+        """Takes a snapshot of the engines, and returns a topology document that knows of every flushed bucket whose rows it may
+        lack. Raises Refused if the steps are not paused, or if the layout has changed meanwhile.
         """
         self._pause_timer(backup)
         self._store.when_cut.append(partial(asyncio.get_running_loop().call_soon, self._tell_cut))
@@ -380,10 +376,7 @@ class NodeJobs:
         self._staged = backup, files, asyncio.get_running_loop().call_later(OUTGOING_S, self._drop_staged)
 
     def _drop_staged(self) -> None:
-        """Removes the outgoing snapshot. The one thread of the jobs does that before any later work.
-
-        A file that cannot be removed makes the next backup fail.
-        """
+        """Has the worker remove the outgoing snapshot before any later work. If that fails, so does the next backup."""
         if self._staged is not None:
             self._staged[2].cancel()
         self._staged = None
@@ -412,9 +405,7 @@ class NodeJobs:
         job.result = {"records": records, "root": f"{root:016x}"}
 
     async def _compact(self, job: Job) -> None:
-        """Erases the flushed data (S13), and rewrites the engines' files. The result has the size of engines and commit log,
-        before and after.
-        """
+        """Erases the flushed data (S13), and rewrites the engines' files. The result has the size before and after."""
         before = self._engine.table_bytes + self._store.log_bytes
         await self._flushed.erase()
         for _ in range(2):  # S10: the second flush deletes the pages that the first one has freed
@@ -437,10 +428,7 @@ class NodeJobs:
             await asyncio.sleep(pause_s)
 
     async def _run[T](self, work: Callable[[], T], *, after_flush: bool = False) -> T:
-        """Runs `work` in a thread, and returns its result.
-
-        With `after_flush`, it runs when the engines have all writes so far, and before the next flush of the memtable.
-        """
+        """Runs `work` in a thread. With `after_flush`, it runs when the engines have all writes so far, before the next flush."""
         if after_flush:
             self._enter_turn()
         return await result_of(self._store.checkpoint if after_flush else self._worker.submit, work)

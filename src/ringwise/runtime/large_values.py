@@ -18,10 +18,8 @@ _MADV_POPULATE_WRITE = 23
 
 
 class Pace:
-    """Spaces out large writes: after each, the next waits for as long as the first has kept the node congested, up to
-    REST_MS_MAX.
-
-    Meanwhile the owners flush the value, and a small request does not have to wait for a large copy on each of them.
+    """After a large write, makes the next wait for as long as the first has kept the node congested, up to REST_MS_MAX. Meanwhile
+    the owners flush the value, and a small request does not have to wait for a large copy on each of them.
     """
 
     def __init__(self) -> None:
@@ -33,10 +31,7 @@ class Pace:
             self._began_ms = now_ms
 
     def holds_back(self, is_congested: bool, now_ms: float) -> bool:
-        """Returns whether clients that send much must wait: the node is congested, or rests after a large write.
-
-        The rest begins with the first call that finds the congestion of such a write over.
-        """
+        """Returns whether clients that send much must wait. A rest begins with the first call that finds the congestion over."""
         if self._began_ms is not None and not is_congested:
             self._rests_until_ms = now_ms + min(now_ms - self._began_ms, REST_MS_MAX)
             self._began_ms = None
@@ -60,10 +55,7 @@ class HeapReserve:
         self._thread: threading.Thread | None = None
 
     def want(self) -> None:
-        """Wakes the thread that prepares free heap memory, because a large value is arriving or has just used some up.
-
-        The first call tunes glibc's allocator, and starts the thread.
-        """
+        """Wakes the thread that prepares free heap memory. The first call tunes glibc's allocator, and starts that thread."""
         if self._thread is None and hasattr(self._libc, "mallopt"):
             for size in _HEAP_BLOCK_BYTES:
                 self._libc.mallopt(_M_MMAP_THRESHOLD, size)
@@ -78,10 +70,8 @@ class HeapReserve:
             self.fill()
 
     def fill(self) -> None:
-        """Makes the kernel back about RESERVE_BYTES of free heap with real pages, so that later copies meet no page faults.
-
-        It finds the range by allocating a block, which it frees at once so that the node can use it meanwhile. No byte that
-        is in use changes.
+        """Makes the kernel back about RESERVE_BYTES of free heap with real pages. It finds the range by allocating a block, which
+        it frees at once. No byte that is in use changes.
         """
         libc = self._libc
         address = ctypes.c_void_p

@@ -18,10 +18,7 @@ FILE = "last-backups"
 
 
 def read_last_backups(data_dir: Path) -> LastBackups:
-    """Returns the times of the last backups from the node's file.
-
-    A missing or unreadable file counts as no backup, so that it cannot keep the node from starting.
-    """
+    """A missing or unreadable file counts as no backup, so that it cannot keep the node from starting."""
     try:
         return msgspec.json.decode((data_dir / FILE).read_bytes(), type=LastBackups)
     except FileNotFoundError:
@@ -32,7 +29,7 @@ def read_last_backups(data_dir: Path) -> LastBackups:
 
 
 def write_last_backups(data_dir: Path, times: LastBackups) -> None:
-    """Stores the times of the last backups durably, by replacing the node's file atomically. Raises OSError if that fails."""
+    """Replaces the file atomically and durably. Raises OSError."""
     temporary = data_dir / f"{FILE}.tmp"
     temporary.write_bytes(msgspec.json.encode(times))
     sync_path(temporary)

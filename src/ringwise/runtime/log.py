@@ -56,9 +56,8 @@ def error(event: str, cause: BaseException | None = None, **fields: object) -> N
 
 
 def audit(event: str, **fields: object) -> None:
-    """Logs an event for the audit trail, and waits briefly until the line is written, unless stderr has stalled.
-
-    Raises Overloaded if the line was dropped, because the queue of stderr is full.
+    """Logs an event for the audit trail, and waits briefly until the line is written, unless stderr has stalled. Raises
+    Overloaded if the line was dropped, because the queue of stderr is full.
     """
     if (queue := queue_of_stderr()) is None:
         info(event, **fields)
@@ -103,7 +102,6 @@ class ConditionLog:
         self._logged_conditions: dict[str, Condition] = {}
 
     def update(self) -> None:
-        """Logs the node's conditions that have appeared, changed or ended since the last call."""
         if self._conditions.changed.count == self._revision:
             return
         self._revision = self._conditions.changed.count

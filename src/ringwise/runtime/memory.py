@@ -25,10 +25,7 @@ def resident_bytes() -> int:
 
 
 def usage() -> Usage:
-    """Returns the process's memory and processor time for INFO, which takes about ten microseconds.
-
-    If the current memory cannot be read, the peak is reported in its place.
-    """
+    """Returns memory and processor time for INFO. If the current memory cannot be read, the peak stands in for it."""
     resources = resource.getrusage(resource.RUSAGE_SELF)
     peak = resources.ru_maxrss * _PEAK_UNIT
     try:
@@ -49,11 +46,10 @@ def share_one_heap() -> None:
 
 
 def tune_garbage_collector() -> None:
-    """Exempts all existing objects from Python's garbage collector, and makes collections rare. Call it once, when the node
-    is ready.
+    """Exempts all existing objects from the garbage collector, and makes collections rare. Call it when the node is ready.
 
-    The objects of that moment (modules, tables, the replayed log) live as long as the process. A full collection over
-    millions of records would hold the event loop for a second, and the hot path makes no cycles that would need one.
+    The objects of that moment live as long as the process. A full collection over millions of records would hold the event loop
+    for a second, and the hot path makes no cycles that would need one.
     """
     gc.collect()
     gc.freeze()
@@ -61,8 +57,6 @@ def tune_garbage_collector() -> None:
 
 
 def keep_shrinking_pools() -> None:
-    """Frees a spare Lua interpreter that has long been idle, now and then every SHRINK_EVERY_S. A burst of scripts leaves
-    such spares.
-    """
+    """Frees one of the spare Lua interpreters that a burst of scripts has left, now and then every SHRINK_EVERY_S."""
     shrink_pool()
     asyncio.get_running_loop().call_later(SHRINK_EVERY_S, keep_shrinking_pools)

@@ -22,7 +22,6 @@ ALARM_S = 10.0
 
 
 def main() -> None:
-    """Reads requests to load or run a merge function from stdin, and writes each reply to stdout, until stdin ends."""
     replies = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
     requests = sys.stdin.buffer

@@ -37,7 +37,6 @@ class MergeFailed(Exception):
 
 
 def installed_functions() -> list[str]:
-    """Returns the sorted names of the merge functions that installed packages provide."""
     return sorted({entry_point.name for entry_point in entry_points(group=GROUP)})
 
 
@@ -50,10 +49,7 @@ class MergeProcess:
         self._loaded_functions: set[str] = set()
 
     def merge(self, name: str, values: Sequence[bytes]) -> bytes:
-        """Runs the named merge function on the values of siblings, and returns the merged value.
-
-        Raises MergeFailed if the function cannot be loaded, fails, or takes too long.
-        """
+        """Returns the merged value. Raises MergeFailed if the named function cannot be loaded, fails, or takes too long."""
         if name not in self._loaded_functions:
             self._request("load", name, [], LOAD_TIMEOUT_S)
             self._loaded_functions.add(name)
@@ -89,10 +85,8 @@ class MergeProcess:
 
 
 def _exchange(process: subprocess.Popen[bytes], request: bytes, timeout_s: float) -> tuple[bool, bytes]:
-    """Sends a request to the merge subprocess, and returns its reply: whether it succeeded, and the value or the error's
-    text.
-
-    Raises TimeoutError after `timeout_s`, and EOFError if the subprocess closes its output or its reply is too long.
+    """Sends a request, and returns whether it succeeded, with the value or the error's text. Raises TimeoutError, and EOFError if
+    the subprocess closes its output or its reply is too long.
     """
     assert process.stdin is not None and process.stdout is not None
     deadline_s = time.monotonic() + timeout_s
@@ -132,10 +126,7 @@ class Merger:
         self._process = MergeProcess()
 
     def run(self, name: str, values: Sequence[bytes], done: Callable[[bytes | str], None]) -> None:
-        """Runs the named merge function on the values in the background.
-
-        Calls `done` in a later turn, with the merged value as bytes, or with the reason for a failure as a str.
-        """
+        """Calls `done` in a later turn, with the merged value as bytes, or with the reason for a failure as a str."""
 
         def deliver(result: bytes | BaseException) -> None:
             if isinstance(result, MergeFailed):

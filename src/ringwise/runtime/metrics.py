@@ -290,7 +290,6 @@ class NodeMetrics(Collector):
     data_dir: Path
 
     def collect(self) -> Iterator[Metric]:
-        """Yields all Prometheus metrics of the node, with their current values."""
         for values in (self._requests(), self._buckets(), self._membership(), self._replication(), self._resources()):
             for name, value in values.items():
                 yield _family(name, value)
@@ -341,9 +340,7 @@ class NodeMetrics(Collector):
         }
 
     def _buckets(self) -> dict[str, Value]:
-        """Returns the metrics that have a value for each bucket. The counts leave out the buckets 1 to 15 while these are
-        unused.
-        """
+        """Returns the metrics by bucket. The counts leave out the buckets 1 to 15 while these are unused."""
         counts = {each: self.store.counts(each.prefix, b"") or Counts() for each in self.node.buckets}
         used = [
             each

@@ -22,8 +22,6 @@ FRESH_FOR_MEMBER_S = 0.05  # each member costs the node a few milliseconds, so a
 
 
 class Overview:
-    """Provides the overview of the cluster for the live page, and caches it briefly for each user."""
-
     def __init__(self, loop: asyncio.AbstractEventLoop, node: Node, tls_ca: Path | None, gather: Gather) -> None:
         self._loop = loop
         self._node = node
@@ -32,10 +30,7 @@ class Overview:
         self._last: dict[Rights, asyncio.Task[bytes | str]] = {}
 
     async def __call__(self, rights: Rights, password: str | None) -> bytes:
-        """Returns the overview of the cluster as JSON. Viewers with the same rights share one result for at least a second.
-
-        Raises Refusal (503) if the overview cannot be gathered.
-        """
+        """Returns the overview as JSON, which viewers with the same rights share for at least FRESH_S. Raises Refusal (503)."""
         if rights not in self._last:
             self._last[rights] = self._loop.create_task(self._gathered(rights, password))
         result = await asyncio.shield(self._last[rights])  # one viewer may leave while others wait
@@ -44,10 +39,7 @@ class Overview:
         return result
 
     async def _gathered(self, rights: Rights, password: str | None) -> bytes | str:
-        """Asks the members in a thread, and returns the overview as bytes, or the reason for a failure as a str.
-
-        It also schedules the removal of the result from the cache.
-        """
+        """Returns the overview as bytes, or the reason for a failure as a str, and schedules its removal from the cache."""
         document = self._node.topology.document
         user = rights.name.decode("utf-8", "surrogateescape")
         me = document.member(self._node.id) if document is not None else None

@@ -42,10 +42,7 @@ BUSY = "TRYAGAIN too many passwords are being checked; try again in some seconds
 
 
 def peer_key(line: str) -> bytes:
-    """Derives from a line of the password file the key with which peers prove that they know it (peer_authentication.py).
-
-    It uses argon2, so each guess costs as much as a guess at the password.
-    """
+    """Derives the key by which peers prove a line of the password file. It uses argon2, so that guesses stay dear."""
     return hash_secret_raw(
         line.encode(), b"ringwise members", HASHER.time_cost, HASHER.memory_cost, HASHER.parallelism, 32, Type.ID
     )
@@ -66,10 +63,8 @@ class Passwords:
         self._closed = False
 
     def set_hashes(self, lines: list[str], admin_lines: Sequence[str] = ()) -> None:
-        """Replaces the argon2 hashes against which passwords are verified. Raises StartError if a line is a malformed hash.
-
-        This is the first half of a change of the passwords, and `set_digests` is the second. It is slow, so call it in the
-        worker's thread.
+        """Replaces the argon2 hashes, as the first half of a change of the passwords. It is slow, so call it in the worker's
+        thread. Raises StartError if a line is a malformed hash.
         """
         hashes = [line if line.startswith(HASH_PREFIX) else HASHER.hash(line) for line in (*admin_lines, *lines)]
         try:
@@ -80,10 +75,8 @@ class Passwords:
         self._hashes = [(hash_, number < len(admin_lines)) for number, hash_ in enumerate(hashes)]
 
     def set_digests(self, lines: list[str], admin_lines: Sequence[str] = ()) -> None:
-        """Resets the cache of passwords that are known to be right, so that it has only the plain passwords in these lines.
-
-        This is the second half of a change of the passwords. Call it on the event loop after `set_hashes`, when the checks
-        against the old hashes have ended.
+        """Forgets the remembered passwords, except the plain ones in these lines. This is the second half of a change of the
+        passwords. Call it on the event loop after `set_hashes`, when the checks against the old hashes have ended.
         """
         self._admin_digests, others = (
             [self._digest(line.encode()) for line in each if not line.startswith(HASH_PREFIX)]
@@ -97,10 +90,8 @@ class Passwords:
         return any(hmac.compare_digest(digest, each) for each in self._admin_digests)
 
     def check(self, user: bytes, password: bytes, address: str, done: Callable[[str], None]) -> None:
-        """Checks a user name and a password, and calls `done`, now or in a later turn, with "" for success or else an error
-        reply.
-
-        `address` is the client's host and port. If too many checks are waiting, in all or from that host, the reply is BUSY.
+        """Calls `done`, now or in a later turn, with "" if user and password are right, and else with an error reply. The reply
+        is BUSY if too many checks are waiting, in all or from the host in the client's `address`.
         """
         if user == ADMIN_USER:
             self.check(
@@ -135,11 +126,7 @@ class Passwords:
         return blake2b(password, key=self._digest_key, digest_size=32).digest()
 
     def _verify(self, password: bytes) -> bool | None:
-        """Compares a password with all hashes. Returns True for an admin's password, False for an application's, and None for
-        a wrong one.
-
-        It runs in the worker's thread, and pauses after a wrong password to slow down guessing.
-        """
+        """Returns True for an admin's password, False for an application's, and None for a wrong one. It runs in the worker."""
         for hash_, is_admin in self._hashes:
             if self._closed:
                 return None

@@ -41,11 +41,7 @@ class Authenticator(Protocol):
     binding: bytes  # It names both ends if a ProofExchange follows, and is empty otherwise.
 
     def receive(self, data: bytes) -> bytes:
-        """Takes bytes from the peer, and returns the bytes of frames among them, which are empty until the peer has proved
-        itself.
-
-        Raises NotAMember if the peer's proof fails.
-        """
+        """Returns the bytes of frames in `data`, which are none until the peer has proved itself. Raises NotAMember."""
         ...
 
     def wrap(self, frames: bytes) -> bytes:
@@ -53,16 +49,12 @@ class Authenticator(Protocol):
         ...
 
     def data_to_send(self) -> bytes:
-        """Returns the pending bytes of this node's side of the handshake, and forgets them. There may be some even after
-        NotAMember.
-        """
+        """Returns and forgets this node's pending bytes of the handshake. There may be some even after NotAMember."""
         ...
 
 
 class PasswordAuthenticator:
-    """Proves to a peer that this node knows one of `keys`, and asks the same of the peer. Each line of the password file has
-    a key.
-    """
+    """Proves to a peer that this node knows one of `keys`, the lines of the password file, and asks the same of the peer."""
 
     def __init__(self, keys: Sequence[bytes], *, dials: bool) -> None:
         self.authenticated = False
@@ -109,10 +101,7 @@ class PasswordAuthenticator:
         return True
 
     def _check_proofs(self) -> None:
-        """Sets `authenticated` if any of the peer's proofs matches a key, and raises NotAMember if none does.
-
-        It does nothing until all proofs have arrived. The accepting node then queues its own proof.
-        """
+        """Once all of the peer's proofs have come, sets `authenticated` if any matches a key, or else raises NotAMember."""
         start = 0 if self._dials else 1
         count = 1 if self._dials else self._input[0] if self._input else 0
         end = start + count * PROOF_BYTES

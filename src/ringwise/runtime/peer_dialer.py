@@ -49,8 +49,6 @@ class DialerOwner(Protocol):
 
 
 class Dialer:
-    """Keeps a peer link to one address: it dials, waits until the link ends, pauses, and dials again."""
-
     def __init__(self, peers: DialerOwner, address: Address, expected: NodeId | None, rng: random.Random) -> None:
         self.address = address
         self.expected = expected  # None: any node, at a seed
@@ -70,9 +68,7 @@ class Dialer:
         self._task = peers.loop.create_task(self._run())
 
     def link_up(self) -> None:
-        """Resets the pause between attempts, and clears earlier failures and their warnings, because both nodes have accepted
-        the link.
-        """
+        """Resets the pause, and clears earlier failures and their warnings, because both nodes have accepted the link."""
         self._pause_s = PAUSE_MIN_S
         self.failure = ""
         if self._was_turned_away:  # the credentials fit now. Another stranger brings the condition back
@@ -81,7 +77,6 @@ class Dialer:
         self._peers.clear_refused(self)
 
     def note(self, hello: Hello) -> None:
-        """Records which node answers at this dialer's address, from its Hello, and clears earlier failures."""
         self.found = hello.node
         self.hello = hello
         self.failure = self.refusal = ""
@@ -92,9 +87,7 @@ class Dialer:
         return link.peer if link is not None and link.ready() else b""
 
     def dial_now(self, detour: Address | None = None) -> None:
-        """Ends the pause before the next attempt. If there is no link, that attempt goes to `detour`, if given, instead of
-        the usual address.
-        """
+        """Ends the pause before the next attempt. If there is no link, that attempt goes to `detour`, if given."""
         if not self.peer():
             self._detour = detour
         self._wake.set()
@@ -111,9 +104,7 @@ class Dialer:
             log.warning("peer_unreachable", address=address_text(self.address), reason=reason)
 
     def stop(self) -> None:
-        """Stops dialling, and aborts the current link, even if it still waits for its Hello. The node gets no further link
-        from this dialer.
-        """
+        """Stops dialling, and aborts the current link, even if that still waits for its Hello."""
         self._task.cancel()
         if self._newest_link is not None:
             self._newest_link.abort()
@@ -125,10 +116,8 @@ class Dialer:
             await self._link.closed.wait()
 
     def _end_unreturned(self) -> None:
-        """Closes a link that was connected but never returned by `_connect`, because the task was cancelled at that moment.
-
-        uvloop closes such a connection without `connection_lost` or `is_closing`, and a write to it raises. So this must
-        happen before any other turn.
+        """Closes a link that `_connect` has connected, but not returned because its task was cancelled. uvloop closes such a
+        connection without `connection_lost` or `is_closing`, and a write to it raises. So this must happen before any other turn.
         """
         if self._newest_link is not None and self._newest_link is not self._link:
             self._newest_link.abort()
@@ -177,10 +166,7 @@ class Dialer:
             self.fail(str(error))
 
     async def _find_way(self, address: Address) -> socket.socket | list[str]:
-        """Returns a connected Unix socket if the peer has one on this machine, and otherwise the IP addresses to try.
-
-        Raises OSError if the name cannot be resolved, or `ringwise dev partition` has cut this node off.
-        """
+        """Returns a connected Unix socket if the peer has one on this machine, or else its IP addresses. Raises OSError."""
         if self._peers.partition:
             raise ConnectionError(errno.ENETUNREACH, "cut off by 'ringwise dev partition'")
         host, port = address
@@ -189,10 +175,8 @@ class Dialer:
         return sock or await self._peers.resolver.resolve(host)
 
     async def _connect_tcp(self, hosts: list[str], port: int) -> socket.socket:
-        """Returns a socket that is connected to the first of the IP addresses that accepts a connection.
-
-        The attempts overlap (Happy Eyeballs, RFC 8305), and all begin in the first half of the time for dialling. If all fail,
-        it raises an OSError, which is ConnectionRefusedError only if all have refused.
+        """Connects to the first of the IP addresses that accepts, by overlapping attempts (Happy Eyeballs, RFC 8305). If all
+        fail, it raises an OSError, which is ConnectionRefusedError only if all have refused.
         """
         targets = [(family_of(host), socket.SOCK_STREAM, 0, "", (host, port)) for host in hosts]
         delay_s = DIAL_TIMEOUT_S / 2 / len(hosts)

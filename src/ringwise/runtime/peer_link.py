@@ -54,9 +54,7 @@ class LinkOwner(Protocol):
 
 
 class PeerLink(asyncio.Protocol):
-    """One connection between this node and a peer, with its handshake and its send buffer.
-
-    `dialled` is the address that this node has dialled, or None if the peer has dialled. `judge` gets the peer's Hello, and
+    """`dialled` is the address that this node has dialled, or None if the peer has dialled. `judge` gets the peer's Hello, and
     calls `accept`, `refuse` or `end_probe`. A link that `is_quiet` sends no Hello by itself, so `judge` can look at the peer
     while the peer learns nothing of this node.
     """
@@ -95,9 +93,7 @@ class PeerLink(asyncio.Protocol):
     # -- called by the node
 
     def flush(self) -> bool:
-        """Sends all frames in the outbox, usually with one write. Returns False, and drops them, if the link is broken or its
-        buffer is full.
-        """
+        """Sends the frames in the outbox. Returns False, and drops them, if the link is broken or its buffer is full."""
         frames = self.outbox
         self.outbox = []
         transport = self._transport
@@ -254,7 +250,6 @@ class PeerLink(asyncio.Protocol):
         self._hello_timer.cancel()
 
     def refuse(self, reason: str) -> None:
-        """Closes the link, and records the reason."""
         self.close_reason = reason
         if self._transport is not None and (self.hello is not None or self._dialled is None):
             log.warning("link_closed", peer=self._name(), reason=reason)
@@ -270,18 +265,14 @@ class PeerLink(asyncio.Protocol):
         self.abort()
 
     def abort(self) -> None:
-        """Closes the connection at once, and discards unsent data. If it is not connected yet, it is closed as soon as it
-        connects.
-        """
+        """Closes the connection at once, or as soon as it is made, and discards unsent data."""
         self._is_aborted = True
         if self._transport is not None:
             self._transport.abort()
 
     def _authenticate(self, authenticator: Authenticator, data: bytes) -> bytes:
-        """Passes received bytes through the authenticator, and returns the bytes of frames among them.
-
-        It continues the handshake. After that, it begins the exchange of proofs, or sends this node's Hello if there is no such
-        exchange. If the handshake fails, it closes the link and returns b"".
+        """Continues the handshake with received bytes, and returns the bytes of frames among them. After the handshake, it begins
+        the exchange of proofs, or else sends the Hello. If the handshake fails, it closes the link and returns b"".
         """
         transport = self._transport
         was_authenticated = authenticator.authenticated

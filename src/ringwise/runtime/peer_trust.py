@@ -32,9 +32,8 @@ CANNOT_CHECK = "the default user is restricted, so no node may join until the me
 
 
 class PeerTrust:
-    """Knows which lines of this node's password files each peer has proved, and what follows from that.
-
-    `keys` stand for these lines. `admits_all` says that only admins need a password, if anybody does.
+    """Knows which lines of this node's password files each peer has proved, and what follows from that. `keys` stand for these
+    lines. `admits_all` says that only admins need a password, if anybody does.
     """
 
     def __init__(self, node: Node, keys: Sequence[bytes] = (), *, has_tls: bool = False, admits_all: bool = True):

@@ -79,9 +79,7 @@ DIRECTIONS = ("both", "in", "out")
 
 
 class Peers:
-    """Manages a node's connections to other nodes: it listens at the peer port, and keeps a dialer for each other member and
-    seed.
-    """
+    """Listens at the peer port, and keeps a dialer for each other member and seed."""
 
     def __init__(
         self,
@@ -94,11 +92,9 @@ class Peers:
         port_offset: Callable[[NodeId], int] = lambda _: 0,
         trust: PeerTrust | None = None,
     ) -> None:
-        """Prepares the connections, without listening or dialling yet.
-
-        `authenticator` makes the authenticator for a new link, given whether this node has dialled it. It and `cipher` are
-        None in a cluster without credentials. `port_offset` returns what to add to a member's peer port. Without `trust`,
-        the node has no password to prove inside TLS.
+        """`authenticator` makes the authenticator of a link, given whether this node has dialled. It and `cipher` are None
+        without credentials. `port_offset` returns what to add to a member's peer port. Without `trust`, the node has no password
+        to prove inside TLS.
         """
         self._port_offset = port_offset
         self.loop = loop
@@ -131,10 +127,8 @@ class Peers:
         self.trust.update()
 
     async def listen(self, address: Address, shares_machine: bool = False) -> None:
-        """Starts to accept peer links at the address, and on a Unix socket for peers on this machine where possible. Raises
-        OSError.
-
-        `shares_machine` says that this node is one of several `--processes`.
+        """Accepts links at the address, and on a Unix socket where possible. Raises OSError. `shares_machine` says that this node
+        is one of several `--processes`.
         """
         host, port = address
         self._servers.append(
@@ -156,19 +150,15 @@ class Peers:
         self.seeds = [Dialer(self, address, None, self._rng) for address in addresses]
 
     def scout(self, addresses: Iterable[Address]) -> list[Dialer]:
-        """Starts and returns dialers that only exchange Hellos with the nodes at these addresses. Stops the dialers of the
-        previous call.
-        """
+        """Starts and returns dialers that only exchange Hellos with these addresses, and stops those of the previous call."""
         for dialer in self._scouts:
             self._drop(dialer)
         self._scouts = [Dialer(self, address, None, self._rng) for address in addresses]
         return self._scouts
 
     def callers(self) -> list[Dialer]:
-        """Returns the dialers to the members of a cluster that have recently dialled this node while it is empty
-        (core/cluster/joining.py).
-
-        It drops those that have been silent for CALLER_S, and all of them once this node is a member.
+        """Returns the dialers to the members that have recently dialled this empty node (core/cluster/joining.py). It drops those
+        that have been silent for CALLER_S, and all of them once this node is a member.
         """
         for address, (dialer, heard_s) in list(self._callers.items()):
             if self.is_member or self.loop.time() - heard_s > CALLER_S:
@@ -177,15 +167,11 @@ class Peers:
         return [dialer for dialer, _ in self._callers.values()]
 
     def stopped(self) -> set[NodeId]:
-        """Returns the members whose peer port has refused the last connection. Unlike silence, that tells a dead node from a
-        partition (R16).
-        """
+        """Returns the members whose port has refused the last connection. That tells a dead node from a partition (R16)."""
         return {node for node, dialer in self._dialers.items() if dialer.is_port_closed}
 
     def make_link(self, dialer: Dialer | None = None) -> PeerLink:
-        """Returns the protocol object for a new peer connection: for a connection that `dialer` makes, or for an incoming one
-        if it is None.
-        """
+        """Returns the protocol for a connection that `dialer` makes, or for an incoming one if it is None."""
         if dialer is None:
             return PeerLink(self, None, partial(self._judge, None))
         introduction = self.introduction
@@ -193,11 +179,7 @@ class Peers:
         return PeerLink(self, dialer.address, partial(self._judge, dialer), is_quiet)
 
     def _judge(self, dialer: Dialer | None, link: PeerLink, hello: Hello) -> None:
-        """Decides from a peer's Hello whether to accept the link, to refuse it, or to close it because the Hello was all that
-        was needed.
-
-        `dialer` is None if the peer has dialled.
-        """
+        """Accepts or refuses a link by the peer's Hello, or closes it if only that was needed. No `dialer` means incoming."""
         if not link.check_trust(hello):
             return
         reason = self.node.check_hello(hello, link)
@@ -251,10 +233,8 @@ class Peers:
             self.node.conditions.clear("peer_refused")
 
     def _refuse_copy(self, dialer: Dialer | None, link: PeerLink, copy: Copy) -> None:
-        """Closes a link on which one of the two nodes runs, or may run, on a copied data directory (T9).
-
-        The node reports that through its own conditions. So, unlike other refusals, this does not mark a seed as belonging to
-        another cluster.
+        """Closes a link on which one of the two nodes may run on a copied directory (T9). Unlike other refusals, this does not
+        mark a seed as belonging to another cluster.
         """
         if isinstance(copy, Overtaken):  # Nothing is wrong, so the link is dialled again without a word.
             link.end_probe()
@@ -267,10 +247,8 @@ class Peers:
             dialer.fail(str(copy))
 
     def heard(self, hello: Hello, *, is_incoming: bool) -> None:
-        """Reacts to a Hello, which shows that a node is up: if it is a member, its dialer tries at once, at the address in
-        the Hello.
-
-        If this node is empty and was dialled by a member of some cluster, it dials that member back.
+        """Dials the sender of a Hello at once, at the address in it, if the sender is a member of this node's cluster. An empty
+        node dials a member of any cluster back.
         """
         dialer = self._dialers.get(hello.node)
         address = hello.host, hello.peer_port + self._port_offset(hello.node)
@@ -283,10 +261,8 @@ class Peers:
                 self._callers[address] = Dialer(self, address, None, self._rng), self.loop.time()
 
     def needs_link(self, hello: Hello) -> bool:
-        """Returns whether to keep the link to the node that has sent this Hello from a seed address.
-
-        A link to this node itself, or to a node that another dialer already serves, is not needed: with two links, the node
-        would use only the newer. Nor does a member keep a link to an empty node.
+        """Returns whether to keep the link to a seed. It is not needed to this node itself, from a member to an empty node, or to
+        a node that another dialer serves: of two links, the node would use only the newer.
         """
         if hello.node == self.node.id or hello.node in self._dialers or (self.is_member and not hello.cluster):
             return False
@@ -295,19 +271,13 @@ class Peers:
         return all(dialer.peer() != hello.node for dialer in self._open_dialers())
 
     def is_settled(self, found: NodeId) -> bool:
-        """Returns whether this member need not dial a seed again, because the node `found` there is itself, or already has a
-        link.
-        """
+        """Returns whether this member need not dial a seed again, because the node `found` there is itself, or has a link."""
         dialer = self._dialers.get(found)
         is_linked = dialer is not None and bool(dialer.peer())
         return self.is_member and (found == self.node.id or (is_linked and not self.introduction.is_pending))
 
     def update_dialers(self) -> None:
-        """Starts and stops dialers, so that each other member has one for its current address. Call it when members or
-        addresses change.
-
-        It does nothing before the first topology, or after `close`, since changes may still arrive while the node stops.
-        """
+        """Gives each other member a dialer for its current address. Does nothing before the first topology, or after `close`."""
         document = self.node.topology.document
         if document is None or self._closed:
             return
@@ -341,9 +311,7 @@ class Peers:
 
     async def _limit_dialing(self, hosts: list[str]) -> None:
         """Lets waiting operations run once the first attempts to reach the members have had time for DNS, a connection and a
-        Hello.
-
-        The node waits so long because a slow member may know that this directory is a copy (T9).
+        Hello. The node waits so long because a slow member may know that this directory is a copy (T9).
         """
         await self.resolver.wait_for_first(hosts, FIRST_LOOKUPS_S)
         await asyncio.sleep(DIAL_TIMEOUT_S + HELLO_TIMEOUT_S)
@@ -383,26 +351,20 @@ class Peers:
             link.check_trust(hello)
 
     def distrust(self) -> None:
-        """Closes all links and renews the gossip key, so that all peers must authenticate again. Call it when a credential
-        was withdrawn.
-        """
+        """Closes all links and renews the gossip key, so that all peers must authenticate again."""
         assert self.cipher is not None
         self.cipher.renew()
         self._abort_links()
 
     def hello(self, address: Address | None = None) -> bytes:
-        """Returns this node's encoded Hello, which is the first frame of a link. If `address` is given, it replaces the
-        node's own address.
-        """
+        """Returns this node's encoded Hello. If `address` is given, it replaces the node's own."""
         hello = msgspec.structs.replace(self.node.hello(), wants_proof=self.trust.wants_proof)
         if address is not None:
             hello = msgspec.structs.replace(hello, host=address[0], peer_port=address[1])
         return encode(hello if self.cipher is None else msgspec.structs.replace(hello, datagram_key=self.cipher.key))
 
     def report_stranger(self, name: str, reason: str, node: NodeId = b"") -> None:
-        """Logs that a peer without the cluster's credentials was refused, and shows that to the operator as a condition for
-        ten minutes, or until the peer with the id `node` is accepted.
-        """
+        """Reports a peer without the cluster's credentials, as a condition for STRANGER_SHOWN_S or until `node` is accepted."""
         self._last_stranger = node
         self._strangers.log(peer=name, reason=reason)
         self.node.conditions.set(
@@ -415,9 +377,7 @@ class Peers:
         self._stranger_timer = self.loop.call_later(STRANGER_SHOWN_S, self.node.conditions.clear, "peer_refused")
 
     def report_refused(self, dialer: Dialer, hello: Hello, reason: str) -> None:
-        """Records in the dialer why this node has refused the node that it dialled. If a member was expected there, it also
-        sets a condition.
-        """
+        """Notes why this node has refused the node that it dialled. If a member was expected there, it also sets a condition."""
         dialer.fail(reason)
         dialer.refusal = reason
         if dialer.expected is None:  # a seed need not be a member
@@ -430,7 +390,6 @@ class Peers:
         )
 
     def clear_refused(self, dialer: Dialer) -> None:
-        """Clears the condition `member_refused`, if this dialer has caused it."""
         if self._refused_dialer is dialer:
             self._refused_dialer = None
             self.node.conditions.clear("member_refused")
@@ -479,9 +438,7 @@ class Peers:
         self._abort_links()
 
     def _open_dialers(self) -> list[Dialer]:
-        """Returns the dialers that expect no particular node: those for the seeds, and those for members that have dialled
-        this empty node.
-        """
+        """Returns the dialers that expect no particular node: those for the seeds and for the callers."""
         return [*self.seeds, *(dialer for dialer, _ in self._callers.values())]
 
     def _abort_links(self) -> None:

@@ -17,10 +17,7 @@ _COMPACTION_THREAD = "rocksdb:low"
 
 
 def lower_compaction_priority() -> None:
-    """Lowers the scheduling priority of RocksDB's compaction threads by NICENESS. It has an effect only on Linux.
-
-    Call it after opening the engine, which starts these threads.
-    """
+    """Has an effect only on Linux. Call it after opening the engine, which starts the threads of the compactions."""
     try:
         for thread in Path("/proc/self/task").glob("*"):
             with suppress(FileNotFoundError, ProcessLookupError):  # This thread has just ended.

@@ -82,10 +82,7 @@ class LineQueue(io.RawIOBase):
 
 
 def queued(stream: TextIO) -> TextIO:
-    """Returns a replacement for stdout or stderr whose writes never block, because a thread does the writing.
-
-    Its last lines are written when the interpreter exits. A regular file, or a stream in memory, is returned unchanged.
-    """
+    """Returns a replacement for stdout or stderr whose writes never block. Its last lines are written at the exit."""
     try:
         if stream is None or stat.S_ISREG(os.fstat(stream.fileno()).st_mode):  # None: it was closed at the start
             return stream

@@ -31,9 +31,7 @@ _NO_SUCH_NAME = (socket.EAI_NONAME, socket.EAI_NODATA)
 
 
 def look_up(host: str) -> list[str]:
-    """Returns the IP addresses of a host, the preferred address first. It blocks, and raises OSError or ValueError if the
-    lookup fails.
-    """
+    """Returns the IP addresses of a host, the preferred one first. It blocks, and raises OSError or ValueError."""
     addresses = []
     for *_, address in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM):
         scope = address[3] if len(address) == 4 else 0
@@ -55,19 +53,13 @@ class _Name:
 
 
 class Resolver:
-    """Resolves host names in threads, and keeps the last addresses of each name for times when DNS is slow or fails."""
-
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._names: dict[str, _Name] = {}
         self._threads = asyncio.Semaphore(THREADS_MAX)
 
     async def resolve(self, host: str) -> list[str]:
-        """Returns the IP addresses of a host. If the lookup takes longer than PATIENCE_S, it returns the previous addresses,
-        if there are any.
-
-        Raises OSError if no address is known after the lookup.
-        """
+        """Returns the IP addresses of a host, or its previous ones if the lookup is slow. Raises OSError if none is known."""
         if _is_address(host):
             return [host]
         name = self._name(host)
@@ -79,9 +71,7 @@ class Resolver:
         return name.addresses
 
     def known(self, host: str) -> list[str]:
-        """Returns the cached IP addresses of a host without waiting, which may be none. Starts a lookup if the last is older
-        than FRESH_S.
-        """
+        """Returns the cached IP addresses of a host, which may be none. Starts a lookup if the last is older than FRESH_S."""
         if _is_address(host):
             return [host]
         name = self._name(host)
@@ -108,9 +98,7 @@ class Resolver:
                 name.lookup.cancel()
 
     def _name(self, host: str) -> _Name:
-        """Returns the cache entry for a host, creating it if necessary. If the cache is full, the least recently used entry
-        is dropped.
-        """
+        """Returns the cache entry for a host, or a new one. A full cache drops its least recently used entry."""
         name = self._names.pop(host, None) or _Name()
         self._names[host] = name
         if len(self._names) > NAMES_MAX:

@@ -127,10 +127,7 @@ def run(settings: Settings, gather: Gather | None = None) -> int:
 
 
 async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | None) -> int | None:
-    """Opens the data directory, starts the node, and runs it until it is stopped.
-
-    Returns the exit code, or None if healing has emptied the directory, and the node is to start again.
-    """
+    """Runs the node until it is stopped. Returns the exit code, or None if healing has emptied its directory for a new start."""
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
     signalled = asyncio.Event()
@@ -192,9 +189,8 @@ class Process:
         stop: asyncio.Event,
         gather: Gather | None = None,
     ) -> None:
-        """Opens the store, which replays its log, and builds the node and its servers. It opens no port yet.
-
-        `host` is where peers reach the node. Raises StartError for unusable settings, and DataLost for a damaged directory.
+        """Opens the store, which replays its log, and builds the node and its servers, without opening a port. `host` is where
+        peers reach the node. Raises StartError for unusable settings, and DataLost for a damaged directory.
         """
         self._loop = loop
         self._settings = settings
@@ -368,9 +364,7 @@ class Process:
         self._huge_pages = HugePages(lambda: store.has_large_records)
 
     async def start(self) -> None:
-        """Starts the timers, opens the ports, and waits until the node is a member of a cluster. Raises StartError if it
-        cannot become one.
-        """
+        """Starts the timers, opens the ports, and waits until the node is a member. Raises StartError if it cannot become one."""
         settings = self._settings
         node = self._node
         if node.replaced is not None:
@@ -416,10 +410,7 @@ class Process:
 
     @property
     def begins_again(self) -> bool:
-        """Returns whether the node is to set its data aside, and rejoin its cluster as an empty node (T10).
-
-        That needs a seed, without which an empty node would not find its cluster.
-        """
+        """Returns whether the node is to set its data aside, and rejoin as an empty node (T10). That needs a seed."""
         return self._node.begins_again and bool(self._settings.seeds)
 
     def reload(self) -> None:
@@ -428,11 +419,8 @@ class Process:
             self._credentials.reload(self._peers, self._node.conditions)
 
     async def stop(self, idle_until: asyncio.Event | None = None) -> int:
-        """Shuts the node down cleanly: it answers the open requests, closes the links, and closes the store. Returns the exit
-        code.
-
-        Raises Replaced if the node was replaced or removed, and CopiedDirectory if its directory is a copy. A node that is no
-        member any more first waits for the event `idle_until`, if that is given.
+        """Shuts the node down cleanly, and returns the exit code. Raises Replaced if the node was replaced or removed, and
+        CopiedDirectory if its directory is a copy. A node that is no member any more first waits for `idle_until`, if given.
         """
         log.info("stopping")
         self._stop.set()
@@ -500,18 +488,14 @@ class Process:
         return 0 if clean else 1
 
     async def _drain_forwarded(self, timeout_s: float) -> None:
-        """Waits at most `timeout_s` for the commands that other nodes have forwarded here, which would fail when the links
-        close.
-        """
+        """Waits at most `timeout_s` for the commands that other nodes have forwarded, which would fail when the links close."""
         left_ms = self._node.now.now_ms
         deadline_s = self._loop.time() + timeout_s
         while self._loop.time() < deadline_s and not self._node.forward_receiver.is_drained(left_ms):
             await asyncio.sleep(0.01)
 
     async def _flush_for_stop(self) -> bool:
-        """Flushes the memtable before a stop, if the next start needs that. Returns False if the flush has failed, and
-        otherwise True.
-        """
+        """Flushes the memtable if the next start needs that. Returns False only if the flush has failed."""
         if not self._store.needs_last_flush or self._node.replaced is not None:
             return True
         log.info("flushing", bytes=self._store.memtable_bytes)
@@ -524,11 +508,7 @@ class Process:
         return errors[0] is None
 
     async def _open_shared_ports(self) -> None:
-        """Opens the client ports that this node shares with the other processes of its host, once it is ready or a timeout
-        has passed.
-
-        Until then, the other processes serve the clients.
-        """
+        """Opens the client ports that the processes of this host share, once this node is ready or a timeout has passed."""
         settings = self._settings
         deadline_s = self._loop.time() + SHARED_PORTS_TIMEOUT_S
         while self._http.app.why_not_ready() is not None and self._loop.time() < deadline_s:
@@ -539,19 +519,13 @@ class Process:
         await self._http.listen(settings.host, settings.http_port, shared=True)
 
     def _port_offset(self, member: NodeId) -> int:
-        """Returns what to add to a member's peer port. It is 0, except for members in other data centres under `ringwise
-        dev`.
-
-        Those are reached through admin/supervision/dev_wan.py.
-        """
+        """Returns what to add to a member's peer port, which is 0 unless the way leads through admin/supervision/dev_wan.py."""
         return self._settings.wan_port_offset if member in self._node.topology.distant else 0
 
     # -- after each turn
 
     def _after_turn(self) -> None:
-        """Does the runtime's work after each turn: it sends gossip, logs conditions, resumes clients, and follows a new
-        topology.
-        """
+        """Sends gossip, logs conditions, resumes clients, and follows a new topology."""
         if self._node.copy_guard.verdict is not None:
             self._stop.set()
             self._node.liveness.datagrams.clear()
@@ -640,9 +614,7 @@ def random_id(size: int) -> bytes:
 
 
 def _allows_pages(saved_topology: bytes | None) -> bool:
-    """Returns whether the format of the saved topology lets flushes store large collections as pages (S10). Without a
-    topology, it does not.
-    """
+    """Returns whether the format of the saved topology lets flushes store large collections as pages (S10)."""
     document = None if saved_topology is None else saved_document(saved_topology)
     return document is not None and document.allows(Format.COLLECTION_PAGES)
 
@@ -693,9 +665,7 @@ def _handle_exception(loop: asyncio.AbstractEventLoop, context: dict[str, object
 
 
 def _fail(error: BaseException) -> None:
-    """Logs an unexpected error and exits the process at once, so that the node acknowledges nothing from a state that may be
-    wrong.
-    """
+    """Logs an unexpected error and exits at once, so that the node acknowledges nothing from a state that may be wrong."""
     log.error("failed", error)
     if (queue := queue_of_stderr()) is not None:
         queue.drain()

@@ -12,10 +12,7 @@ CHECK_S = 5.0
 
 
 async def watch_set_aside(directory: Path, conditions: Conditions) -> None:
-    """Shows the operator a note with the size of the old data that healing has set aside, and returns when they are deleted.
-
-    A node sets data aside only when it ends, so none can appear later.
-    """
+    """Shows the size of the old data, and returns when they are deleted. Only a node that ends sets data aside."""
     while (size := await asyncio.to_thread(set_aside_bytes, directory)) is not None:
         conditions.set_note(
             "set_aside",

@@ -107,9 +107,8 @@ def hosts_in(host: str) -> list[str]:
 
 
 def password_lines(file: Path, option: str = "--password-file") -> list[str]:
-    """Returns the passwords and password hashes in a file, one for each line that is not blank.
-
-    Raises StartError, naming `option`, if the file is unreadable, has no password or too many, or a password is too long.
+    """Returns the passwords and hashes in a file. Raises StartError, naming `option`, if the file is unreadable, has no password
+    or too many, or a password is too long.
     """
     try:
         data = file.read_bytes()
@@ -140,25 +139,15 @@ def machine_memory_mb() -> int:
 
 
 def block_cache_mb(cache_mb: int) -> int:
-    """Returns the size in MiB of RocksDB's cache for filters, indexes and blocks: a quarter of the record cache, and at least
-    8.
-
-    This cache comes on top of the record cache, and takes memory from it if it is too small.
-    """
+    """Returns the MiB of RocksDB's cache, which comes on top of the record cache, and takes from it if it is too small."""
     return max(8, cache_mb // 4)
 
 
 def default_memtable_mb() -> int:
-    """Returns the default size of the memtable in MiB: a 32nd of the machine's memory, between 16 and 512.
-
-    A large memtable is flushed less often, into fewer SSTables, but its log must be replayed within seconds.
-    """
+    """A large memtable is flushed less often, into fewer SSTables, but its log must be replayed within seconds."""
     return min(512, max(16, machine_memory_mb() // 32))
 
 
 def default_cache_mb() -> int:
-    """Returns the default size of the record cache in MiB: a 16th of the machine's memory, and at least 16.
-
-    So a trial cluster of three nodes leaves most of the memory free.
-    """
+    """The default is small enough that a trial cluster of three nodes leaves most of the memory free."""
     return max(16, machine_memory_mb() // 16)

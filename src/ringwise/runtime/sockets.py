@@ -35,25 +35,17 @@ TURN_READ_BYTES_MAX = 256 * 1024  # from all clients that send much, and as much
 
 @cache
 def listening_addresses(host: str) -> list[str]:
-    """Returns the IP addresses for the value of `--host`. Raises OSError or ValueError if a name cannot be resolved.
-
-    The result is cached, so only the first call blocks, before the node serves.
-    """
+    """Returns the IP addresses for `--host`. Raises OSError or ValueError. Only the first call blocks, before the node serves."""
     return list(dict.fromkeys(address for each in hosts_in(host) for address in look_up(each)))
 
 
 def socket_address(address: str, port: int) -> tuple[Any, ...]:
-    """Returns the address tuple that `bind` or `connect` needs for a numeric IP address, which may have an IPv6 scope, and a
-    port.
-    """
+    """Returns the tuple that `bind` or `connect` needs for a numeric IP address, which may have an IPv6 scope."""
     return socket.getaddrinfo(address, port, flags=socket.AI_NUMERICHOST)[0][4]
 
 
 def open_listeners(host: str, port: int, *, shared: bool) -> list[socket.socket]:
-    """Returns a listening TCP socket for each address of the host, or raises OSError.
-
-    A `shared` port may be open in other processes too: the system gives each connection to one of them.
-    """
+    """Listens on each address of the host, or raises OSError. A `shared` port may be open in other processes, too."""
     listeners = []
     with ExitStack() as on_failure:
         for address in listening_addresses(host):
@@ -89,11 +81,7 @@ class Acceptor:
         self._empty_ms: dict[socket.socket, float] = {}  # The queue of each listener was last empty at this time.
 
     def accept_some(self, listener: socket.socket, now_ms: float) -> Iterator[Accepted]:
-        """Accepts and yields up to ACCEPTS_MAX waiting connections, each with the earliest time at which it may have been
-        opened.
-
-        `now_ms` is the time of the current turn. If accepting fails, as for lack of file descriptors, the listener is paused.
-        """
+        """Yields up to ACCEPTS_MAX waiting connections. If accepting fails, as for lack of files, the listener is paused."""
         for _ in range(ACCEPTS_MAX):
             try:
                 sock, address = listener.accept()
@@ -120,11 +108,7 @@ def client_end(file_number: int) -> int:
 
 
 def send_at_once(sock: socket.socket) -> None:
-    """Sets TCP_NODELAY, so that small packets are sent without a delay.
-
-    On loopback, it also replaces a congestion control that paces, such as BBR: there is no network path to probe, and pacing
-    costs a timer.
-    """
+    """Sets TCP_NODELAY. On loopback, it also replaces a congestion control that paces, such as BBR, which costs a timer."""
     with suppress(OSError):  # the peer is gone already, or the system has no other congestion control
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         is_loopback = sock.family == socket.AF_INET and sock.getpeername()[0].startswith("127.")
@@ -133,9 +117,7 @@ def send_at_once(sock: socket.socket) -> None:
 
 
 def keep_alive(sock: socket.socket, idle_s: int, interval_s: int) -> None:
-    """Turns TCP keep-alive on: the system probes a silent peer after `idle_s`, then every `interval_s`, and gives up after
-    three probes.
-    """
+    """Has the system probe a silent peer after `idle_s`, then every `interval_s`, and give up after three probes."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     if idle := getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KEEPALIVE", None):  # Linux, or macOS
         sock.setsockopt(socket.IPPROTO_TCP, idle, idle_s)
@@ -149,11 +131,7 @@ def address_text(address: tuple[str, int] | tuple[str, int, int, int]) -> str:
 
 
 def unix_socket_name(host: str, port: int, own_host: str = "") -> str | None:
-    """Returns the name of the abstract Unix socket that stands for a peer address on this machine, or None if the address
-    needs TCP.
-
-    An address is on this machine if it is in 127.0.0.0/8, or its host is `own_host`. Only Linux has such sockets.
-    """
+    """Returns the name of the Unix socket for a peer address in 127.0.0.0/8 or on `own_host`, or None if it needs TCP."""
     if sys.platform != "linux":
         return None
     if host.startswith("127."):
@@ -179,10 +157,7 @@ def connect_unix_socket(name: str) -> socket.socket | None:
 
 
 def check_ports(host: str, ports: Iterable[tuple[str, int, socket.SocketKind]]) -> None:
-    """Tries to bind each port on the host, and raises StartError with a remedy if any fails, as when it is in use.
-
-    Each entry of `ports` has the name of the command-line option, the port, and the kind of socket.
-    """
+    """Tries to bind each (option, port, kind of socket) on the host, and raises StartError with a remedy if one fails."""
     try:
         addresses = listening_addresses(host)
     except (OSError, ValueError) as error:

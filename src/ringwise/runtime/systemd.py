@@ -22,10 +22,7 @@ def watchdog_timeout_s() -> float:
 
 
 def notify(status: str, *, ready: bool = False) -> None:
-    """Sends systemd a status line, which `systemctl status` shows. With `ready`, it also reports that the start is complete.
-
-    It does nothing outside a unit of `Type=notify`.
-    """
+    """Sends systemd the line that `systemctl status` shows, if it listens. `ready` reports that the start is complete."""
     if not (address := notify_address()):
         return
     message = f"STATUS={' '.join(status.split())}\n" + ("READY=1\n" if ready else "")

@@ -33,9 +33,7 @@ class NoText(ValueError):
 
 
 def text_of(data: bytes) -> str:
-    """Decodes the bytes of a small file in UTF-8, UTF-16 or UTF-32, and converts all line ends to LF. Raises NoText if they
-    are no text.
-    """
+    """Decodes a small file in UTF-8, UTF-16 or UTF-32, and converts all line ends to LF. Raises NoText."""
     encoding = json.detect_encoding(data)
     try:
         text = data.decode(encoding)
@@ -80,10 +78,8 @@ def _whole_line(number: int, start: bytes, pieces: Iterator[str]) -> bytes:
 
 @contextmanager
 def unpacked(stream: IO[bytes]) -> Iterator[tuple[bytes, IO[bytes]]]:
-    """Gives the `with` block the first bytes of a file or pipe, and a stream of its whole content. Both are unpacked if it is
-    gzip.
-
-    Raises NoText for damaged gzip and for other kinds of compression, and OSError if reading fails.
+    """Gives the first bytes of a file or pipe, and a stream of its whole content. Both are unpacked if it is gzip. Raises NoText
+    for damaged gzip and for other kinds of compression, and OSError if reading fails.
     """
     try:
         head = stream.read(_HEAD_BYTES)

@@ -33,10 +33,8 @@ class TlsSocket(ssl.SSLSocket):
     """A TLS socket that behaves like a plain non-blocking socket, for server.py."""
 
     def recv(self, size: int = RECORD_BYTES_MAX, flags: int = 0) -> bytes:
-        """Returns the decrypted data that have arrived, or raises BlockingIOError if there are none.
-
-        It reads whole TLS records, and so may return up to one record more than `size`. Otherwise data would stay in this
-        object, where no selector sees them.
+        """Returns the decrypted data that have arrived, or raises BlockingIOError. It reads whole TLS records, and so may return
+        one record more than `size`. Otherwise data would stay in this object, where no selector sees them.
         """
         parts: list[bytes] = []
         try:
@@ -52,29 +50,21 @@ class TlsSocket(ssl.SSLSocket):
         return b"".join(parts)
 
     def send(self, data: bytes, flags: int = 0) -> int:  # type: ignore[override]  # the server sends only bytes
-        """Sends data and returns the number of bytes sent, or raises BlockingIOError, as a plain socket does.
-
-        After BlockingIOError, the next call must begin with the same bytes.
-        """
+        """After BlockingIOError, the next call must begin with the same bytes."""
         try:
             return super().send(data)
         except ssl.SSLWantReadError, ssl.SSLWantWriteError:
             raise BlockingIOError from None
 
     def close(self) -> None:
-        """Sends TLS's closing alert if possible, so that the client knows that it has got everything, and then closes the
-        socket.
-        """
+        """First sends TLS's closing alert if possible, so that the client knows that it has got everything."""
         with suppress(OSError, ValueError):
             self.unwrap()
         super().close()
 
 
 class TlsAuthenticator:
-    """Runs TLS for one end of a peer link, on bytes in memory. It implements `peer_authentication.Authenticator`.
-
-    `certificate` is the one that the context shows, in DER.
-    """
+    """The `Authenticator` with TLS, on bytes in memory. `certificate` is the one that the context shows, in DER."""
 
     def __init__(self, context: ssl.SSLContext, *, dials: bool, name: str | None = None, certificate: bytes = b""):
         self.authenticated = False
@@ -135,10 +125,7 @@ class _Contexts:
     """The TLS contexts for clients and peers, built from one version of the certificate files."""
 
     def __init__(self, certificate: Path, key: Path, authority: Path) -> None:
-        """Loads the files into new TLS contexts, and tries a handshake between two of them.
-
-        Raises StartError if the files are unusable, or other members would refuse the certificate.
-        """
+        """Loads the files, and tries a handshake. Raises StartError if they are unusable, or members would refuse them."""
         self.clients = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.clients.sslsocket_class = TlsSocket
         # Otherwise OpenSSL 3 sends no replies to a client that has shut its sending side.
@@ -184,9 +171,8 @@ class _Contexts:
         )
 
     def refusal_as(self, host: str) -> str:
-        """Returns why a client that dials this host would refuse the node's certificate, or "" if it would accept it.
-
-        The answer is cached, so it does not change when the certificate expires.
+        """Returns why a client that dials this host would refuse the certificate, or "". The answer is cached, so it does not
+        change when the certificate expires.
         """
         if host not in self._refusals:
             try:
@@ -222,15 +208,11 @@ class Certificates:
         self._use(_Contexts(*self._files), contents)
 
     def authenticator(self, dials: bool) -> TlsAuthenticator:
-        """Returns a new TLS authenticator for one end of a peer link. `dials` says whether this node has dialled the link."""
         return self._contexts.authenticator(dials)
 
     def refresh(self, conditions: Conditions) -> bool:
-        """Loads the certificate files again if they have changed, and warns if they are unusable or the certificate expires
-        soon.
-
-        Returns whether an authority was removed, in which case the linked peers have to authenticate again. It is called
-        every minute.
+        """Loads changed files, and warns if they are unusable or the certificate expires soon. Returns whether an authority was
+        removed, in which case the linked peers have to authenticate again.
         """
         contents = self._read_files()
         authorities = self._contexts.authorities
@@ -251,18 +233,13 @@ class Certificates:
         return not authorities <= self._contexts.authorities
 
     def check_name(self, host: str) -> None:
-        """Logs a warning if the certificate is not valid for `host`, the name that clients are told. The check is repeated at
-        each renewal.
-        """
+        """Logs a warning, now and at each renewal, if the certificate is not valid for `host`, which clients are told."""
         self._host = host
         if reason := self._contexts.refusal_as(host):
             log.warning("certificate_lacks_name", host=host, reason=reason, action="clients that check names refuse it")
 
     def _renew(self, contents: list[bytes]) -> None:
-        """Loads the changed certificate files, whose bytes are `contents`, and uses them for new connections.
-
-        Raises StartError if they are unusable, or if the new certificate lacks the name under which clients reach this node.
-        """
+        """Uses the changed files for new connections. Raises StartError if they are unusable, or lack a name that clients use."""
         contexts = _Contexts(*self._files)
         if self._host is not None and contexts.refusal_as(self._host):
             # If the present one lacks the host, too, clients may come by another of its names.
@@ -284,11 +261,7 @@ class Certificates:
         self._contents = contents
 
     def _read_files(self) -> list[bytes]:
-        """Returns the contents of the certificate, key and authority files, or [] if any is unreadable; `_Contexts` then says
-        why.
-
-        Changes are detected by content, because a copied file may keep its old time.
-        """
+        """Returns the contents of the files, or [] if any is unreadable. Their times would not do: a copy may keep an old one."""
         with suppress(OSError):
             return [file.read_bytes() for file in self._files]
         return []

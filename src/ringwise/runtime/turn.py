@@ -1,8 +1,7 @@
-"""A turn: everything that one round of the event loop brings, handled as one batch (docs/internals/architecture.md).
+"""Runs the turns of a node on the event loop.
 
 The first input (bytes of a client, a frame, a timer, a result of a thread) opens the turn. The node then learns the time, and the
-end of the turn is scheduled behind all other inputs that are ready. `end_turn` does once what others do for each request: one
-append to the commit log, then one write to each peer, then one write to each client.
+end of the turn is scheduled behind all other inputs that are ready.
 
 After an error in `end_turn` or a timer, the state of the node cannot be trusted, so `fail` stops the process. An error of a
 single input is handled by the connection that brought it.
@@ -35,9 +34,7 @@ class Durations(Protocol):
 
 
 def elapsed_ms() -> float:
-    """Returns a monotonic time in milliseconds. It includes sleep of the machine, so that the wall clock does not seem to
-    jump afterwards.
-    """
+    """Returns a monotonic time that includes sleep of the machine, so that the wall clock does not seem to jump afterwards."""
     return _clock() * 1000.0
 
 
@@ -56,40 +53,29 @@ SPARE_SHARE = 0.4  # An idle node adds this share, with which slices still have 
 
 
 def extra_share(unflushed_memtables: float, spare: float) -> float:
-    """Returns the share of the event loop's time that flushing gets on top of the budget for background work (S5).
-
-    It grows with the unflushed data while writers are faster than the flush, so that no write is refused. An idle node, whose
-    `spare` is high, also gets more.
+    """Returns the share of the event loop's time that flushing gets on top of the budget for background work (S5). It grows with
+    the unflushed data, so that no write is refused, and with the `spare` time of an idle node.
     """
     return max(SPARE_SHARE * spare, SHARE_PER_MEMTABLE * (unflushed_memtables - CALM_MEMTABLES))
 
 
 def slice_ms(since_ms: float, share: float) -> float:
-    """Returns how long the next slice of background work may take: `share` times the `since_ms` that requests have had since
-    the last slice.
-
-    The result lies between SLICE_MS_MIN and SLICE_MS_MAX. It grows with long turns, because timers run only once a turn.
+    """Returns the length of the next slice of background work: `share` times the `since_ms` that requests have had since the last
+    slice, within limits. It grows with long turns, because timers run only once a turn.
     """
     return min(SLICE_MS_MAX, max(SLICE_MS_MIN, since_ms * share))
 
 
 def pause_s(overrun_ms: float, share: float) -> float:
-    """Returns the seconds for which requests get the event loop after a slice of background work that ran `overrun_ms` too
-    long.
-
-    `share` is the background work's share of the time. A slice overruns because a large record cannot be divided. Without a
-    longer pause, a large frame would need a whole flush to pass its link.
+    """Returns how long requests get the event loop after a slice of background work, whose part of the time is `share`. A slice
+    overruns on a large record. Without a longer pause then, a large frame would need a whole flush to pass its link.
     """
     return max(SLICE_MS_MIN / min(0.5, share), overrun_ms / max(1.0, share)) / 1000
 
 
 class Turn:
-    """Groups the inputs of one round of the event loop into a *turn* of the node, and runs the node's timers and background
-    work.
-
-    It calls `after_turn` at the end of each turn. `durations` has the length of each turn, which is how long new inputs
-    waited. `lags` has how late the timers were, for whatever reason: a long turn, a busy processor, a machine that stood
-    still.
+    """Opens and ends the turns of a node, and runs its timers and background work. `durations` has the length of each turn.
+    `lags` has how late the timers were, whether from a long turn, a busy processor, or a machine that stood still.
     """
 
     def __init__(
@@ -126,10 +112,7 @@ class Turn:
         self._after_pause: list[Callable[[], None]] = []
 
     def enter(self) -> None:
-        """Opens a turn if none is open: it tells the node the time, and schedules the turn's end. Call it before every input.
-
-        Within an open turn, it renews the time only if the process has stood still meanwhile.
-        """
+        """Opens a turn, if none is open. Call it before every input. Within a turn, it renews the time only after a pause."""
         if self._open and _clock() < self._pause_check_s:
             return
         wall_ms, past_ns = divmod(time.time_ns(), 1_000_000)
@@ -145,9 +128,7 @@ class Turn:
         self._node.begin(wall_ms, now_ms, past_ms)
 
     def enter_clients(self) -> None:
-        """Opens a turn for requests of clients. If a turn is already open, it advances the node's clock, since writes need
-        exact timestamps.
-        """
+        """Opens a turn for requests of clients. Within a turn, it advances the clock, since writes need exact timestamps."""
         was_open = self._open
         # The time is read before `enter` checks for a pause, so that no stamp lies beyond an unnoticed pause (R22).
         now_ms = elapsed_ms()
@@ -156,10 +137,8 @@ class Turn:
             self._node.advance(self._past_ms + now_ms - self.began_ms)
 
     def time(self, replies: Sequence[object | None], durations: Durations, weight: int) -> None:
-        """Starts to time a batch of commands, from the start of this turn until the end of the turn after which no entry of
-        `replies` is None.
-
-        The duration is then added to `durations`, `weight` times. Nothing is timed while MEASUREMENTS_MAX batches are open.
+        """Times commands from the start of this turn to the end of the turn after which no entry of `replies` is None, and adds
+        that to `durations`, `weight` times. Nothing is timed while MEASUREMENTS_MAX measurements are open.
         """
         if len(self._measurements) < MEASUREMENTS_MAX:
             self._measurements.append((replies, self.began_ms, durations, weight))
@@ -175,10 +154,7 @@ class Turn:
         self._after_pause.append(callback)
 
     def _has_paused(self, now_ms: float) -> bool:
-        """Returns whether the process has stood still since the last turn began, as under SIGSTOP.
-
-        The node judges the gap. If it was a pause, this logs a warning and schedules the callbacks of `call_after_pauses`.
-        """
+        """Returns whether the process has stood still since the last turn began, as under SIGSTOP, and if so reports that."""
         assert self._busy_time is not None
         self._pause_check_s = (now_ms + PAUSE_CHECK_MS) / 1000.0
         gap_ms = now_ms - self.began_ms
@@ -190,7 +166,6 @@ class Turn:
         return True
 
     def start(self) -> None:
-        """Starts to run the node's timers, and to watch for pauses of the process."""
         self._busy_time = BusyTime()
         self.began_ms = elapsed_ms()
         self._pause_check_s = 0.0
@@ -216,14 +191,10 @@ class Turn:
                 timer.cancel()
 
     async def ended(self) -> None:
-        """Waits until no turn is open."""
         while self._open:
             await asyncio.sleep(0)
 
     def _end(self) -> None:
-        """Ends the open turn: the node logs and sends its batch. Then it records the durations, and sets the timer earlier if
-        necessary.
-        """
         self._open = False
         try:
             self._node.end_turn()
@@ -251,10 +222,7 @@ class Turn:
                     durations.add((ended_ms - began_ms) / 1000, weight)
 
     def _run_timers(self) -> None:
-        """Runs the node's due timers in a turn, and starts a slice of background work unless one is scheduled.
-
-        The end of that turn schedules the next call.
-        """
+        """Runs the due timers in a turn, whose end schedules the next call, and starts a slice of background work."""
         delay_ms = max(0.0, elapsed_ms() - self._timer_ms)
         self.lags.add(delay_ms / 1000)
         self._timer = None

@@ -30,9 +30,8 @@ async def result_of[T](
 
 
 class ThreadWorker:
-    """The `Worker` of the store, on threads that start when they are needed.
-
-    `submit` takes the work for a thread, and `done`, which the event loop then calls in a turn, with the result or the exception.
+    """The `Worker` of the store, on threads that start when they are needed. `submit` takes the work for a thread, and `done`,
+    which the event loop then calls in a turn, with the result or the exception.
     """
 
     def __init__(
@@ -63,11 +62,7 @@ class ThreadWorker:
             self._threads[-1].start()
 
     async def close(self, *others: ThreadWorker) -> None:
-        """Waits until this worker and the `others` have finished all work and delivered all results, and then ends their
-        threads.
-
-        That includes further work which the results submit.
-        """
+        """Ends the threads of this worker and the `others`, after all work, including that which its results submit."""
         # The turn that a result has opened may submit more before this resumes.
         while busy := [each for each in (self, *others) if each._pending]:
             await busy[0]._idle.wait()
@@ -87,10 +82,8 @@ class ThreadWorker:
                 self._loop.call_soon_threadsafe(self._deliver)
 
     def _run_next(self) -> bool:
-        """Waits for the next job, runs it, and queues its result or exception. Returns False if the thread is to end instead.
-
-        It is a function of its own so that an idle thread keeps no reference to the last job, which could keep a record's
-        pages on the disk (S10).
+        """Runs the next job, or returns False if the thread is to end. It is a function of its own so that an idle thread keeps
+        no reference to the last job, which could keep a record's pages on the disk (S10).
         """
         if (job := self._jobs.get()) is None:
             return False

@@ -57,19 +57,12 @@ class Autoscaler:
     _absent_since_s: dict[str, float] = field(default_factory=dict, init=False)
 
     def check(self) -> None:
-        """Asks the cluster and the provider once, so that a wrong set-up shows at the start.
-
-        Raises StartError if either cannot be asked, or if it is unclear which data centre to scale.
-        """
+        """Asks the cluster and the provider once, so that a wrong set-up raises StartError at the start."""
         self._own_datacenter(self.cluster.observe())
         self.provider.inventory()
 
     def run_round(self, now_s: float) -> Report:
-        """Observes the cluster, takes at most one step (adding, draining or releasing nodes), and returns what it did and
-        why.
-
-        A StartError becomes a report to wait, and a later round tries again. With `dry_run`, the step is only reported.
-        """
+        """Observes the cluster, and adds, drains or releases nodes, unless `dry_run`. A StartError becomes a report to wait."""
         try:
             report = self._step(now_s)
         except StartError as error:
@@ -134,9 +127,7 @@ class Autoscaler:
         return Report(WAIT, reason)
 
     def _own_datacenter(self, state: Observation) -> str:
-        """Returns the name of the data centre to scale. Raises StartError if --datacenter is wrong, or is missing although
-        there are several.
-        """
+        """Returns the data centre to scale. Raises StartError if --datacenter is wrong, or missing though there are several."""
         names = sorted({*state.datacenters.values()})
         if self.datacenter is None and len(names) == 1:
             return names[0]
@@ -146,9 +137,8 @@ class Autoscaler:
 
 
 def _node_of(member: str, state: Observation, nodes: list[str]) -> str:
-    """Returns which of the provider's `nodes` runs a member, or the member's own name if none does.
-
-    A node runs the member if it has the member's name, or if its name is the first label of the member's host, as a pod's is.
+    """Returns the node that runs a member, or else the member's own name. A node runs the member if it has the member's name, or
+    if its name is the first label of the member's host, as a pod's is.
     """
     pod = state.machines.get(member, "").partition(".")[0]
     return pod if pod in nodes and member not in nodes else member

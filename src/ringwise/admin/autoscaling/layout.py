@@ -28,10 +28,8 @@ class Layout:
         return [node for node in among if shares[node] == greatest]
 
     def load_with(self, change: int) -> float:
-        """Returns the factor by which the load of the fullest nodes changes if `change` nodes are added. A `change` of -1
-        removes the last node.
-
-        Each new node is expected in the smallest rack, as a spread constraint of Kubernetes places it.
+        """Returns the factor by which `change` more nodes change the load of the fullest ones; -1 removes the last node. Each new
+        node is expected in the smallest rack, as a spread constraint of Kubernetes places it.
         """
         racks = list(self.racks[: len(self.racks) + change])
         sizes = Counter(self.racks)

@@ -27,9 +27,7 @@ class LocalProvider(Provider):
     """Starts nodes as `ringwise dev add` does. The process of a drained node ends by itself."""
 
     def __init__(self, directory: Path, port: int) -> None:
-        """Opens the dev cluster in `directory`. Raises StartError unless that cluster has a node on `port`, the port that is
-        observed.
-        """
+        """Raises StartError unless the dev cluster in `directory` has a node on `port`, the port that is observed."""
         self._directory = directory
         self._note = directory / "drain.json"
         if not (directory / "dev.json").exists():

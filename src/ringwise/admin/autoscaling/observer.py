@@ -44,11 +44,7 @@ class Observer:
         self._readings: dict[str, Info] = {}
 
     def observe(self) -> Observation:
-        """Asks all members for their counters, and returns the state of the cluster with each member's load since the
-        previous call.
-
-        Raises CallError if no member answers.
-        """
+        """Returns the state of the cluster, with each member's load since the last call. Raises CallError if none answers."""
         first = self._find_members()
         with ThreadPoolExecutor(THREADS) as threads:
             replies = zip(self._members, threads.map(_info, self._members), strict=True)
@@ -81,10 +77,7 @@ class Observer:
         )
 
     def _find_members(self) -> Info:
-        """Refreshes the addresses of the members from the first known node that answers, and returns that node's INFO.
-
-        Raises CallError if no node answers.
-        """
+        """Refreshes the members' addresses from the first node that answers, and returns its INFO. Raises CallError."""
         errors = []
         for node in dict.fromkeys([self._newest, self._seed, *self._members]):
             try:
@@ -98,24 +91,16 @@ class Observer:
         raise errors[0]
 
     def leave(self, name: str) -> None:
-        """Tells the cluster that a member is to hand over its data and leave, without waiting for the handover. Raises
-        CallError if that fails.
-        """
+        """Tells a member to hand over its data and leave, without waiting for that. Raises CallError."""
         self._newest.call("RW.MEMBERS", "LEAVE", name, timeout_s=DECISION_TIMEOUT_S)
 
     def leave_machine(self, name: str) -> None:
-        """Tells the cluster that all members of a machine are to hand over their data and leave. Raises CallError if that
-        fails.
-        """
+        """Does the same as `leave` for all members of a machine."""
         self._newest.call("RW.MEMBERS", "LEAVE-MACHINE", name, timeout_s=DECISION_TIMEOUT_S)
 
 
 def _addresses(node: NodeClient) -> list[tuple[str, int]]:
-    """Asks a node for an address of each member. If some members share a client port, it returns the cluster ports of all
-    members instead.
-
-    Raises CallError if the node does not answer.
-    """
+    """Returns an address of each member: the cluster ports if some members share a client port. Raises CallError."""
     addresses = list(map(parse_address, node.json("RW.MEMBERS")))
     if len({*addresses}) == len(addresses):
         return addresses
@@ -131,10 +116,7 @@ def _info(node: NodeClient) -> Info:
 
 
 def usage_between(before: Info, after: Info) -> Resources | None:
-    """Returns a node's requests per second, cores in use and bytes on disk, from two readings of its INFO.
-
-    Returns None if the node has restarted in between, or if its counters or its clock were set back.
-    """
+    """Returns a node's load from two readings of its INFO, or None if it has restarted, or counters or clock were set back."""
 
     def growth(name: str) -> float:
         return float(after[name]) - float(before[name])

@@ -54,19 +54,14 @@ class Decision(NamedTuple):
 
 
 class Policy:
-    """Decides how many nodes to add or drain. It remembers since when the load has been high or low. Times are monotonic
-    seconds.
-    """
+    """Remembers since when the load has been high or low, and decides by that. Times are monotonic seconds."""
 
     def __init__(self, limits: Limits, now_s: float) -> None:
         self._limits = limits
         self.start_cool_down(now_s)  # an earlier autoscaler may have changed the cluster a moment ago
 
     def start_cool_down(self, now_s: float) -> None:
-        """Starts a period in which no change is decided, and forgets for how long the load has been high or low.
-
-        Call it while the cluster changes, because copying data is load, too.
-        """
+        """Starts a period in which no change is decided. Call it while the cluster changes, because copying data is load."""
         self._cool_until_s = now_s + self._limits.cool_down_s
         self._direction = 0
         self._since_s = now_s
@@ -111,8 +106,7 @@ class Policy:
 
     def _wanted(self, layout: Layout, load: float, busiest: float, copies: int) -> tuple[int, str]:
         """Returns the change in the number of nodes that the load and the limits call for, before any delay, and the reason.
-
-        `load` is the mean share of capacity that the fullest nodes use, and `busiest` the greatest share of any single node.
+        `busiest` is the greatest share of its capacity that any single node uses.
         """
         nodes = len(layout.racks)
         least = self._limits.nodes_min
@@ -139,9 +133,8 @@ class Policy:
         return -1, f"the load would be below {SHRINK_BELOW:.0%} with one node less"
 
     def _delayed(self, now_s: float, change: int, reason: str) -> tuple[int, str]:
-        """Returns `change` and its reason once the change has been wanted for long enough, and the cool-down is over.
-
-        Until then it returns 0, with a reason that says what it waits for. Letting a change pass starts a new cool-down.
+        """Lets `change` pass once it has been wanted for long enough and the cool-down is over, and starts a new cool-down. Until
+        then it returns 0, with a reason that says what it waits for.
         """
         limits = self._limits
         direction = min(change, 1)

@@ -20,10 +20,7 @@ class Drain(msgspec.Struct, frozen=True):
 
 
 def decode_drain(text: str, place: str) -> Drain | None:
-    """Decodes the stored note of a drain, or returns None if the text is empty.
-
-    Raises StartError if the note is damaged. `place` tells the user where the note is stored.
-    """
+    """Returns None if the text is empty. Raises StartError, naming the `place` of the note, if it is damaged."""
     try:
         return msgspec.json.decode(text, type=Drain) if text else None
     except MALFORMED as error:
@@ -38,10 +35,7 @@ class Inventory(NamedTuple):
 
 
 class Provider(Protocol):
-    """Starts and stops nodes for the autoscaler.
-
-    All methods raise StartError if they fail. `inventory` is called before each of the other methods.
-    """
+    """All methods raise StartError if they fail. `inventory` is called before each of the others."""
 
     def inventory(self) -> Inventory: ...
 
@@ -52,6 +46,4 @@ class Provider(Protocol):
         """Stores the note that a node is being drained, and so replaces any earlier note."""
 
     def release(self, node: str) -> None:
-        """Stops a node that has left the cluster, deletes its disk, and last deletes the note of its drain. It may be
-        repeated after a crash.
-        """
+        """Stops a node that has left, deletes its disk, and last the note of its drain. It may be repeated after a crash."""

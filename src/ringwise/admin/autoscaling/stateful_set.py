@@ -29,9 +29,7 @@ TIMEOUT_S = 10.0
 
 
 def connect() -> client.ApiClient:
-    """Returns a Kubernetes client with the settings of kubectl, or else with the service account of this pod. Raises
-    StartError if neither exists.
-    """
+    """Logs in with the settings of kubectl, or else with this pod's service account. Raises StartError if neither exists."""
     try:
         load_kube_config()  # type: ignore[no-untyped-call]
     except ConfigException as error:
@@ -108,10 +106,7 @@ class StatefulSetProvider(Provider):
         return [f"{each.metadata.name}-{pod}" for pod in pods for each in self._set.spec.volume_claim_templates or ()]
 
     def _patch(self, replicas: int, annotations: dict[str, str | None]) -> None:
-        """Sets the number of replicas and the given annotations of the StatefulSet. The value None deletes an annotation.
-
-        The request fails if somebody else has changed the StatefulSet since it was last read.
-        """
+        """Sets the number of replicas and these annotations of the StatefulSet. The value None deletes an annotation."""
         metadata = {"resourceVersion": self._set.metadata.resource_version, "annotations": annotations}
         self._set = self._apps.patch_namespaced_stateful_set(
             self._name,

@@ -118,9 +118,7 @@ class Layout:
         return [self.node(number) for number in self.state.numbers]
 
     def free_nodes(self) -> list[NodeLayout]:
-        """Returns the nodes that could be added. It skips the numbers whose directories still have the data of an earlier
-        member.
-        """
+        """Returns the nodes that could be added, except those whose directories still have the data of an earlier member."""
         numbers = sorted({*range(1, NODES_MAX + 1)} - {*self.state.numbers})
         free = [self.node(number) for number in numbers]
         return [node for node in free if node.cluster_port < 65536 and not (node.data_dir / "topology").exists()]
@@ -132,9 +130,7 @@ class Layout:
         self._set_numbers(numbers)
 
     def _datacenter_of(self, number: int) -> str:
-        """Returns the data centre of a node, or "" if the cluster has only one. A new node gets the data centre with the
-        fewest nodes.
-        """
+        """Returns the data centre of a node, or "" if there is only one. A new node gets the one with the fewest nodes."""
         names = list(self.state.datacenters.values())
         return self.state.datacenters.get(number) or min(names, key=names.count, default="")
 
@@ -161,14 +157,11 @@ class Layout:
         )
 
     def join_address(self, node: NodeLayout) -> str | None:
-        """Returns the peer address through which this node joins if its directory is empty. Returns None for the first node
-        of a new cluster, or the only node.
-        """
+        """Returns the peer address through which this node joins, or None for a new cluster's first node, or the only one."""
         other = self.other(node)
         if other is None or (node.number == 1 and not self.state.formed):
             return None
         return f"{HOST}:{other.peer_port}"
 
     def other(self, node: NodeLayout) -> NodeLayout | None:
-        """Returns the first node of the cluster apart from `node`, or None if there is no other."""
         return next((other for other in self.nodes() if other.number != node.number), None)

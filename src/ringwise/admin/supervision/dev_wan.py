@@ -19,9 +19,7 @@ UNDER_WAY_MAX = 4 * 1024 * 1024  # bytes in one direction of a connection, as a 
 
 
 class Wan:
-    """The simulated network between data centres. It listens on a WAN port for each node, and forwards to that node after a
-    delay.
-    """
+    """Listens on a WAN port for each node, and forwards to that node after a delay."""
 
     def __init__(self, latency_ms: float) -> None:
         self.latency_ms = latency_ms  # each way
@@ -31,9 +29,7 @@ class Wan:
         self._ports: dict[int, tuple[asyncio.Server, asyncio.DatagramTransport]] = {}
 
     async def listen(self, node: NodeLayout) -> None:
-        """Opens the WAN port of a node, unless it is open already or the cluster has one data centre. Raises StartError if
-        the port cannot be used.
-        """
+        """Opens the WAN port of a node, unless it is open or the cluster has one data centre. Raises StartError."""
         if not node.datacenter or node.wan_port in self._ports:
             return
         loop = asyncio.get_running_loop()
@@ -46,11 +42,7 @@ class Wan:
         self._ports[port] = server, datagrams
 
     def change(self, cut: bool, latency_ms: float | None) -> dict[str, object]:
-        """Cuts the network if `cut` is true, sets its latency unless that is None, and returns the state for `ringwise dev
-        wan` to print.
-
-        Raises StartError if the cluster has only one data centre.
-        """
+        """Cuts the network or sets its latency, and returns its state. Raises StartError if there is only one data centre."""
         if not self._ports:
             raise StartError("this cluster has one data centre; start another one with --datacenters 2")
         if latency_ms is not None:
@@ -84,9 +76,7 @@ class _End(asyncio.Protocol):
     """A connection to one of two nodes. What arrives here leaves at the other end, after the latency."""
 
     def __init__(self, wan: Wan, port: int, other: _End | None = None) -> None:
-        """Creates one end of a relayed connection. Without `other`, a node has connected to this end, which then opens the
-        other end to the peer `port`.
-        """
+        """Without `other`, a node has connected to this end, which then opens the other end to the peer `port`."""
         self._wan = wan
         self._port = port
         self._other = other

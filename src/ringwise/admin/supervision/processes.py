@@ -73,9 +73,7 @@ def _text(host: str, port: int | None) -> str:
 
 
 def _how_ended(directory: Path, name: str) -> int:
-    """Returns how a former member left the cluster, such as LEFT or GIVEN_UP, by the topology in its directory. The result is
-    LEFT if that is unknown.
-    """
+    """Returns how a former member left, such as GIVEN_UP, by the topology in its directory. It is LEFT if that is unknown."""
     try:
         document = saved_document((directory / TOPOLOGY_FILE).read_bytes())
     except (OSError, PaxosStateDamaged, TopologyDamaged, TopologyTooNew) as error:
@@ -98,10 +96,7 @@ class MemberProcess(ChildProcess):
 
 
 class ProcessSupervisor(Supervisor[MemberProcess]):
-    """Runs the processes of `ringwise serve --processes` on this host, and restarts those that end.
-
-    `values` has the options of `ringwise serve` by name. `command_line` turns such options into the arguments of a process.
-    """
+    """`values` has the options of `ringwise serve` by name. `command_line` turns such options into a process's arguments."""
 
     def __init__(
         self, count: int, command_line: Callable[[Mapping[str, Any]], list[str]], values: Mapping[str, Any]
@@ -112,10 +107,8 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
         self._values = values
 
     async def run(self) -> int:
-        """Starts the processes, and keeps them running until a signal comes or none is left. Returns the highest exit code
-        among them.
-
-        Raises StartError if the directory or the ports cannot be used.
+        """Keeps the processes running until a signal comes or none is left, and returns their highest exit code. Raises
+        StartError if the directory or the ports cannot be used.
         """
         log.set_up("supervisor")
         values = self._values
@@ -157,10 +150,7 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
         )
 
     def _check_seeds(self) -> None:
-        """Refuses a start without --join, by raising StartError, if healing has taken this machine out of its cluster.
-
-        The machine would otherwise found another cluster.
-        """
+        """Raises StartError if healing has taken this machine out of its cluster, and without --join it would found another."""
         summaries = {each: summary_of(each) for each in self._directory.glob("p[0-9]*")}
         if self._values["join"] or any(summary.is_member for summary in summaries.values()):
             return
@@ -169,9 +159,8 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
                 raise StartError(f"healing has taken {self._directory} out of its cluster: start it with --join")
 
     async def _check_move(self) -> None:
-        """Refuses a start without --join, by raising StartError, if the members of this machine would get new addresses (T9).
-
-        The processes cannot check that, because each but the first gets a seed from the supervisor.
+        """Raises StartError if the members would get new addresses without --join (T9). The processes cannot check that, because
+        each but the first gets a seed from the supervisor.
         """
         values = self._values
         if values["join"]:
@@ -190,11 +179,8 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
             raise StartError(str(error)) from error
 
     def _add_processes(self) -> None:
-        """Chooses the directory and ports of each process, without starting it. Directories of members are used first, then
-        new ones.
-
-        The directory of a former member is renamed. Raises StartError if there are more members than processes, or if ports
-        collide.
+        """Chooses the directory and ports of each process. Directories of members come first, and those of former members are
+        renamed. Raises StartError if there are more members than processes, or if ports collide.
         """
         members: list[int] = []
         free: list[int] = []
@@ -233,9 +219,7 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
             raise StartError(f"the ports of {self._count} processes must differ: {', '.join(map(str, sorted(ports)))}")
 
     def _advertised(self, offset: int) -> dict[str, Any]:
-        """Returns the --advertise options of one process. Its peer port and its cluster port are those of the first process
-        plus `offset`.
-        """
+        """Returns the --advertise options of the process whose ports are `offset` above those of the first."""
         peers, clients, cluster_port = (self._values[f"advertise{each}"] for each in ("", "_clients", "_cluster_port"))
         return {
             "advertise": peers and _text(peers[0], peers[1] and peers[1] + offset),
@@ -268,11 +252,8 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
         return self._command_line(values)
 
     async def _keep_running(self, process: MemberProcess) -> int:
-        """Runs a process, and restarts it after a growing pause whenever it ends, until the supervisor stops. Returns its
-        last exit code.
-
-        Later processes wait until the first is a member. A process is not restarted if its member has left or its directory
-        is a copy. If it cannot start and no other process runs, the supervisor stops.
+        """Runs a process again and again, by the rules above, and returns its last exit code. Later processes wait until the
+        first is a member.
         """
         code = 0
         pause_s = PAUSE_S

@@ -55,9 +55,7 @@ class ChildProcess:
         return self._process.pid if self._process is not None and self._process.returncode is None else None
 
     async def start(self, log: IO[bytes] | None = None, stdin: int = asyncio.subprocess.PIPE) -> None:
-        """Starts the process. It writes to `log`, or else to the output of this process. If `stdin` is a socket, the child
-        sends heartbeats there.
-        """
+        """The process writes to `log`, or else to this one's output. If `stdin` is a socket, it sends heartbeats there."""
         self.stopping = False
         self._process = await asyncio.create_subprocess_exec(
             sys.executable,
@@ -79,9 +77,7 @@ class ChildProcess:
         return await self._process.wait()
 
     async def stop(self, timeout_s: float | None = None) -> None:
-        """Stops the process with SIGTERM, and waits until it has ended. Kills the process if that takes longer than
-        `timeout_s`.
-        """
+        """Stops the process with SIGTERM, and waits for its end. Kills it if that takes longer than `timeout_s`."""
         process = self._process
         if process is None or process.returncode is not None:
             return
@@ -95,11 +91,7 @@ class ChildProcess:
             await process.wait()
 
     def kill(self, number: signal.Signals = signal.SIGKILL) -> None:
-        """Sends a signal to the process, if it runs.
-
-        It avoids `Process.send_signal`, which would reap a process that has just ended, so that asyncio would report code
-        255.
-        """
+        """Avoids `Process.send_signal`, which would reap a process that has just ended, so that asyncio would report 255."""
         if (pid := self.pid) is not None:
             with contextlib.suppress(ProcessLookupError):  # It has ended, and `wait` is about to say how.
                 os.kill(pid, number)
@@ -123,7 +115,6 @@ class NodeProcess(ChildProcess):
 
     def ready(self, members: int) -> bool:
         """Returns whether the node answers, and counts at least `members` members as up. It blocks, so call it in a thread.
-
         Raises StartError if the node wants a password that the supervisor lacks.
         """
         try:
@@ -138,9 +129,7 @@ class NodeProcess(ChildProcess):
         return info.get("node") == self.layout.name and int(info["members_up"]) >= members
 
     def cut_off(self) -> bool:
-        """Asks the node whether `ringwise dev partition` has cut it off. It blocks, and raises CallError if the node does not
-        answer.
-        """
+        """Asks the node whether `ringwise dev partition` has cut it off. It blocks, and raises CallError."""
         return self.client.info("ringwise").get("cut_off") == "1"
 
     def last_words(self) -> str:
@@ -163,9 +152,7 @@ class Supervisor[Child: ChildProcess]:
         self._lock: IO[bytes] | None = None
 
     def _claim_directory(self, command: str) -> None:
-        """Creates the data directory, and locks it against a second `ringwise COMMAND`. Raises StartError if it is locked or
-        cannot be written.
-        """
+        """Creates the data directory, and locks it against a second `ringwise COMMAND`. Raises StartError."""
         try:
             self._directory.mkdir(parents=True, exist_ok=True)
             self._lock = (self._directory / f"{command}.lock").open("ab")
@@ -200,9 +187,7 @@ class Supervisor[Child: ChildProcess]:
 
 
 class DevSupervisor(Supervisor[NodeProcess]):
-    """Runs the nodes of `ringwise dev`, and serves the socket through which commands such as `dev start` and `dev stop`
-    control them.
-    """
+    """Runs the nodes of `ringwise dev`, and serves the socket through which commands such as `dev stop` control them."""
 
     def __init__(
         self, layout: Layout, options: list[str], credentials: Credentials, print_line: Callable[[str], None], wan: Wan
@@ -264,9 +249,7 @@ class DevSupervisor(Supervisor[NodeProcess]):
             raise StartError(f"cannot write to {self._directory}: {error.strerror}") from error
 
     async def _start_all(self) -> list[NodeProcess]:
-        """Starts all nodes except those that have lost their directories, and returns the started ones. Raises StartError if
-        no node can start.
-        """
+        """Starts and returns all nodes that have not lost their directories. Raises StartError if no node can start."""
         # Whether a lost node is to be replaced is known to running nodes only, so `dev start` asks them later.
         losses = {number: self._loss(node.layout) for number, node in self._nodes.items()}
         startable = [node for number, node in self._nodes.items() if losses[number] is None]
@@ -293,11 +276,7 @@ class DevSupervisor(Supervisor[NodeProcess]):
         )
 
     def _find_seed(self, node: NodeLayout) -> NodeLayout | None:
-        """Returns a running node that knows `node` as given up, so that `node` can join through it anew, or None if there is
-        none.
-
-        It blocks, so call it in a thread.
-        """
+        """Returns a running node that knows `node` as given up, so that `node` can join through it anew. It blocks."""
         for other in self._nodes.values():
             if other.pid is not None:
                 with contextlib.suppress(CallError):
@@ -324,10 +303,8 @@ class DevSupervisor(Supervisor[NodeProcess]):
             )
 
     async def _until_ready(self, nodes: list[NodeProcess], *, all_needed: bool = True) -> None:
-        """Waits until each of the nodes answers, and has links to all running nodes.
-
-        Raises StartError if that takes too long, or if a node ends. Without `all_needed`, nodes that end are left out, as
-        long as one remains.
+        """Waits until each node answers, and has links to all running nodes. Raises StartError if that takes too long, or if a
+        node ends. Without `all_needed`, nodes that end are left out, as long as one remains.
         """
         timeout_s = READY_TIMEOUT_S * max(1, len(nodes) / 3)
         deadline = time.monotonic() + timeout_s
@@ -394,10 +371,8 @@ class DevSupervisor(Supervisor[NodeProcess]):
         ]
 
     async def _do(self, command: str, number: int | None, direction: str) -> str:
-        """Runs a `ringwise dev` command, such as start, stop or partition, for the node with this number, and returns the
-        text to print.
-
-        Without a number, the command is `add`, or `heal` for all nodes. Raises StartError if the command fails.
+        """Runs a `ringwise dev` command for the node with this number, and returns the text to print, or raises StartError.
+        Without a number, the command is `add`, or `heal` for all nodes.
         """
         if number is None:
             return await (self._add() if command == "add" else self._heal_all())
@@ -433,7 +408,6 @@ class DevSupervisor(Supervisor[NodeProcess]):
         return f"{name} is up: pid {node.pid}, port {node.layout.port}"
 
     async def _add(self) -> str:
-        """Starts one more node, waits until it has joined the cluster, and returns the text to print."""
         seed = next((node.layout for node in self._nodes.values() if node.pid is not None), None)
         layout = next(filter(_has_free_ports, self._layout.free_nodes()), None)
         if seed is None or layout is None:
@@ -456,9 +430,7 @@ class DevSupervisor(Supervisor[NodeProcess]):
         return f"{layout.name} has joined, and gets its share of the data: pid {node.pid}, port {layout.port}; see: {progress}"
 
     async def _remove(self, node: NodeProcess) -> str:
-        """Lets a node hand over its data, waits until it has left, and returns the text to print. Raises StartError if it
-        cannot leave.
-        """
+        """Waits until a node has handed over its data and left, and returns the text to print. Raises StartError."""
         name = node.layout.name
         if node.pid is None:
             if not await self._is_member(node):
@@ -486,9 +458,7 @@ class DevSupervisor(Supervisor[NodeProcess]):
         return _farewell(node.layout)
 
     async def _is_member(self, node: NodeProcess) -> bool:
-        """Returns whether a node is still a member of the cluster. It counts as one unless another running node says that it
-        is not.
-        """
+        """Returns whether a node is still a member. It counts as one unless another running node says that it is not."""
         for other in [other for other in self._nodes.values() if other is not node and other.pid is not None]:
             with contextlib.suppress(CallError):
                 info = await asyncio.to_thread(other.client.info, "ringwise")
@@ -504,9 +474,7 @@ class DevSupervisor(Supervisor[NodeProcess]):
         return _farewell(node.layout)
 
     async def _cut(self, node: NodeProcess, command: str, direction: str) -> str:
-        """Cuts a node off from the others if `command` is "partition". For "heal", it ends the cut and waits for the links.
-        Returns the text to print.
-        """
+        """Runs the command "partition" or "heal" for one node, and returns the text to print."""
         name = node.layout.name
         port = node.layout.port
         if command == "partition":
@@ -526,10 +494,7 @@ class DevSupervisor(Supervisor[NodeProcess]):
         return f"{name} is no longer cut off, but has not reached all others yet"
 
     async def _is_cut_off(self, node: NodeProcess) -> bool:
-        """Returns whether `ringwise dev partition` has cut a node off.
-
-        The result is False if the node does not answer or does not run, since a partition ends with its node.
-        """
+        """Returns False if the node does not answer or does not run, since a partition ends with its node."""
         try:
             return node.pid is not None and await asyncio.to_thread(node.cut_off)
         except CallError:
@@ -554,9 +519,8 @@ class DevSupervisor(Supervisor[NodeProcess]):
             raise StartError(f"{name} cannot {command}: {error.reason}") from error
 
     async def _linked(self) -> bool:
-        """Waits up to `HEAL_TIMEOUT_S` until all running nodes count each other as up, and returns whether they do.
-
-        Each node is asked, because one end of a link may notice the link before the other.
+        """Returns whether all running nodes count each other as up within HEAL_TIMEOUT_S. Each is asked, because one end of a
+        link may notice it before the other.
         """
         running = [node for node in self._nodes.values() if node.pid is not None]
         deadline = time.monotonic() + HEAL_TIMEOUT_S
@@ -569,12 +533,10 @@ class DevSupervisor(Supervisor[NodeProcess]):
 
 
 def start_command(layout: Layout, node: NodeLayout) -> str:
-    """Returns the `ringwise dev start` command line that starts a node again."""
     return f"{program()} dev start {node.number}{data_dir_option(layout)}"
 
 
 def replace_command(layout: Layout, node: NodeLayout) -> str:
-    """Returns the `ringwise replace` command line that gives up the data of a node."""
     return f"{program()} replace {node.name}{port_option(layout.other(node) or node)}"
 
 
@@ -598,11 +560,7 @@ def data_dir_option(layout: Layout) -> str:
 
 
 def ask(directory: Path, command: str, node: int | None, direction: str = "both", **more: object) -> dict[str, object]:
-    """Sends a command to the `ringwise dev` that runs on a directory, and returns its answer, whose field "text" is for the
-    user.
-
-    Raises StartError if no supervisor answers, or if the command fails.
-    """
+    """Sends a command to the `ringwise dev` on a directory. The answer's field "text" is for the user. Raises StartError."""
     with socket.socket(socket.AF_UNIX) as connection:
         try:
             with contextlib.chdir(directory):

@@ -59,14 +59,10 @@ EXPORT_ONE = "'ringwise export --level one' saves what the members that are up h
 
 
 class Cluster:
-    """The buckets and size limits of the cluster that is exported from or imported to. Its methods raise CallError or
-    TransferError.
-    """
+    """The buckets and size limits of the cluster. Its methods raise CallError or TransferError."""
 
     def __init__(self, node: NodeClient, level: str, warn: Callable[[str], None]) -> None:
-        """Asks the node for the buckets, members and limits. `warn` is later called with the reason whenever a request has to
-        wait.
-        """
+        """Asks the node for the buckets, members and limits. `warn` later gets the reason whenever a request has to wait."""
         self._node = node
         self._warn = warn
         self._level = canonical(level.encode()).decode()
@@ -80,10 +76,8 @@ class Cluster:
         return {label: rules_in(description) for label, description in self._buckets.items()}
 
     def open(self, bucket: str, *, exports: bool = False) -> BucketClient:
-        """Returns a client for a bucket. Raises TransferError if there is no such bucket.
-
-        `exports` says that nothing will be written. At level `one`, a linearizable key may then be read from one copy, as all
-        other keys are.
+        """Returns a client for a bucket, or raises TransferError if there is none. `exports` says that nothing will be written.
+        At level `one`, a linearizable key may then be read from one copy, as all other keys are.
         """
         if bucket not in self._buckets:
             raise TransferError(f"there is no bucket {bucket!r}; `ringwise bucket list` shows all")
@@ -100,11 +94,7 @@ class Cluster:
         )
 
     def ensure_bucket(self, bucket: str, rules: Rules) -> Rules:
-        """Creates a bucket with these rules, or gives them to a numbered bucket that is still unused. Any other bucket stays
-        as it is.
-
-        Returns those of the rules that the bucket lacks afterwards.
-        """
+        """Creates a bucket with these rules, or gives them to an unused numbered one. Returns the rules that it still lacks."""
         present = self._buckets.get(bucket, {})
         lacking = {name: value for name, value in rules.items() if present.get(name) != value}
         if present and not (lacking and self._is_unused(bucket)):
@@ -130,9 +120,7 @@ def has_default_rules(rules: Rules) -> bool:
 
 
 def rules_in(description: Mapping[Any, Any]) -> Rules:
-    """Returns the rules of a bucket from its description by RW.BUCKET. It leaves out `n` if the bucket follows the N of
-    bucket 0.
-    """
+    """Returns the rules in a description by RW.BUCKET. It leaves out `n` if the bucket follows the N of bucket 0."""
     others = {"bucket", "number", "flushes"} | (set() if copies_decided_by(description["number"]) else {"n"})
     return {name: value for name, value in description.items() if name not in others}
 
@@ -168,15 +156,11 @@ class BucketClient(Client):
         self._room_due_s = 0.0  # until then, the bucket may be full only because of temporary keys
 
     def pages(self) -> Iterator[list[bytes]]:
-        """Yields the keys of the bucket in pages, without the temporary keys of imports. A key that exists throughout comes
-        exactly once.
-        """
+        """Yields the keys in pages, without the temporary keys of imports. A key that exists throughout comes exactly once."""
         return ([key for key in keys if not is_temporary(key)] for keys in self._scan())
 
     def renew_incarnation(self) -> bool:
-        """Fetches the bucket's `incarnation` again, and returns whether it has changed, which means that the bucket was
-        flushed meanwhile.
-        """
+        """Fetches the bucket's `incarnation` again, and returns whether a flush has changed it."""
         flat: Any = json_value(self._checked(*self._ask([(b"RW.BUCKET", b"SHOW", self.label.encode())])))
         earlier = self.incarnation
         self.incarnation = _incarnation_in(dict(zip(flat[::2], flat[1::2], strict=True)))
@@ -197,9 +181,8 @@ class BucketClient(Client):
             yield entry
 
     def _first_dumps(self, keys: list[bytes]) -> list[tuple[bytes, Any]]:
-        """Asks for the first page of each key with RW.DUMP, and returns a pair (command, reply) for each key.
-
-        If a key lacks its quorum and this client may read single copies, the pair is that of RW.DUMPCOPY instead.
+        """Returns (command, reply) for the first page of each key. The command is RW.DUMP, or RW.DUMPCOPY if the key lacks its
+        quorum and this client may read single copies.
         """
         replies = self._dump(b"RW.DUMP", keys, b"", waits_for_quorum=not self._takes_copies)
         dumps = [(b"RW.DUMP", reply) for reply in replies]
@@ -212,10 +195,7 @@ class BucketClient(Client):
         return self._ask([(command, key, cursor) for key in keys], waits_for_quorum=waits_for_quorum)
 
     def _entry(self, key: bytes, command: bytes, context: bytes, *dumped: list[Any]) -> Entry | None:
-        """Builds the entry of a key from the first reply to its dump, and fetches any further pages of a collection.
-
-        Returns None if the collection was deleted or replaced while its pages were read.
-        """
+        """Builds an entry from the first reply to a dump, and further pages. Returns None if the key is replaced meanwhile."""
         versions = []
         for type_name, value, expiry_ms, content_type, flags, *paging in dumped:
             version: Version | None = Version(
@@ -261,12 +241,7 @@ class BucketClient(Client):
         return found
 
     def write(self, changes: list[tuple[Entry, Entry]], *, overwrites: bool) -> dict[bytes, Unwritten]:
-        """Replaces keys in the bucket. `changes` has pairs of the present and the wanted entry, and each key ends as one of
-        the two.
-
-        Returns the reason for each key that stays as it was. Unless `overwrites` is true, a key that a client has written
-        meanwhile stays, with the reason OVERTAKEN.
-        """
+        """Implements `Target.write`."""
         temporaries = {
             new.key: temporary_name(new.key, self._key_bytes_max) for _, new in changes if self._needs_temporary(new)
         }
@@ -300,11 +275,7 @@ class BucketClient(Client):
         return replacement.by_temporary(new, expected, temporary) if temporary else replacement.at_once(new, expected)
 
     def _follow(self, plans: dict[bytes, Plan], copy_s: float) -> dict[bytes, RingwiseError]:
-        """Runs the plan of each key, which yields commands and gets their replies, side by side. Returns the error of each
-        key whose plan has failed.
-
-        `copy_s` is the extra time that nodes may need to copy the temporary keys into place.
-        """
+        """Runs the plans side by side, and returns the errors by key. Nodes may need `copy_s` to place the temporary keys."""
         errors: dict[bytes, RingwiseError] = {}
         # One step for each key at a time, so that a command that is sent again cannot overtake the next one.
         steps = {key: next(plan) for key, plan in plans.items()}
@@ -332,9 +303,7 @@ class BucketClient(Client):
         return list(filter(is_temporary, chain.from_iterable(self._scan(b"MATCH", b"*%b*" % TEMPORARY))))
 
     def _delete_leftovers(self, temporaries: Iterable[bytes]) -> None:
-        """Deletes the temporary keys that other imports have left for the same keys as `temporaries`, since a quota may have
-        no room for both.
-        """
+        """Deletes other imports' temporary keys for the same keys as `temporaries`, since a quota may have no room for both."""
         if stems := set(map(stem_of, temporaries)):
             self._delete([key for key in self._leftovers if stem_of(key) in stems])
 
@@ -344,10 +313,8 @@ class BucketClient(Client):
                 self._room_due_s = time.monotonic() + RECOUNT_S
 
     def _level_of(self, words: Words) -> str | None:
-        """Returns the consistency level for a command, or None to send it without a level.
-
-        A command on a temporary key gets at least a strong level, because the read that copies the key into place must see
-        all its writes.
+        """Returns the level for a command, or None for none. On a temporary key it is at least strong, because the read that
+        copies the key into place must see all its writes.
         """
         if words[0] == b"RW.BUCKET":  # it takes no level
             return None
@@ -399,9 +366,7 @@ class BucketClient(Client):
         return f"{START_MEMBERS}; {EXPORT_ONE}"
 
     def _is_transient(self, outcome: object, waits_for_quorum: bool) -> bool:
-        """Returns whether an outcome is an error that a later attempt may not meet. Raises TransferError if the bucket is
-        gone or access is denied.
-        """
+        """Returns whether a later attempt may not meet this error. Raises TransferError if the bucket is gone or denied."""
         if isinstance(outcome, NoSuchBucket | NotAuthenticated):
             self._checked(outcome)
         if isinstance(outcome, QuorumNotReached):
@@ -426,9 +391,8 @@ def _cause(error: object) -> str:
 
 
 def _was_written(old: Entry, new: Entry, present: Entry) -> bool:
-    """Returns whether `present`, a key as it is now, shows that its change from `old` to `new` was applied.
-
-    The newest sibling of `new` alone also counts, because some buckets keep only that sibling.
+    """Returns whether the `present` key shows that its change from `old` to `new` was applied. The newest sibling of `new` alone
+    also counts, because some buckets keep only that.
     """
     found = present.fingerprint()
     return found.matches(new.fingerprint()) or (found != old.fingerprint() and found.matches(new.of_newest()))

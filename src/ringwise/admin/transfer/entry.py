@@ -92,9 +92,7 @@ class Limits(NamedTuple):
     collection_bytes: int
 
     def checked(self, entry: Entry) -> Entry:
-        """Returns the entry if the cluster can take it. If it exceeds a limit or its key is empty, it returns an entry that
-        has only the key and a `refusal`.
-        """
+        """Returns the entry if the cluster can take it, and otherwise one with only the key and a `refusal`."""
         if not entry.key:
             return Entry(entry.key, refusal="the key is empty; rename it")
         longest = max((sizes_of(version.value)[1] for version in entry.versions), default=0)
@@ -158,10 +156,7 @@ class Collector:
         self._length = 0  # the number of elements so far, if it is a list
 
     def add(self, page: list[bytes], expiries_ms: Sequence[int] = ()) -> None:
-        """Adds a page of members, in the form in which SSCAN, HSCAN, ZSCAN, LRANGE or RW.XDUMP reply with it.
-
-        For a hash, `expiries_ms` may have the expiry of each field, with 0 for never.
-        """
+        """Adds a page of SSCAN, HSCAN, ZSCAN, LRANGE or RW.XDUMP. `expiries_ms` may have each field's expiry, or 0 for never."""
         if self.kind == "stream":
             if page:
                 self.stream.add(streams.value_of(page, bytes), bytes)

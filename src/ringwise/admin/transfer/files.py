@@ -21,10 +21,8 @@ _BACKUP_ADVICE = "for a backup of Ringwise, use 'ringwise restore'"
 
 
 def check_origin(origin: str) -> None:
-    """Checks that the origin of an import is neither a directory nor the URL of a file, and raises TransferError with advice
-    if it is.
-
-    The error quotes no URL, which may hold a secret. Raises OSError if the path cannot be examined.
+    """Raises TransferError with advice if the origin of an import is a directory or the URL of a file, and OSError if the path
+    cannot be examined. The error quotes no URL, which may hold a secret.
     """
     scheme, is_url, _ = origin.lower().partition("://")
     if is_url and scheme in _DOWNLOADS:
@@ -40,10 +38,8 @@ def check_origin(origin: str) -> None:
 
 @contextmanager
 def loaded(stream: IO[bytes], limits: Limits, listed_max: int | None, name: str = "") -> Iterator[LoadedFile]:
-    """Reads and checks a whole RDB or JSON Lines file, which may be compressed, and yields it as a source for the `with`
-    block.
-
-    Raises TransferError for bad input, and OSError or sqlite3.Error if the input or its temporary copy fails.
+    """Reads and checks a whole file, which may be compressed, and gives it to the block as a source. Raises TransferError for bad
+    input, and OSError or sqlite3.Error if the input or its temporary copy fails.
     """
     source: LoadedFile
     try:

@@ -33,10 +33,8 @@ class Fingerprint(NamedTuple):
     expiry_ms: int
 
     def matches(self, other: Fingerprint) -> bool:
-        """Returns whether two fingerprints stand for the same value, with expiries that differ by at most
-        EXPIRY_TOLERANCE_MS.
-
-        A key or field that expires about now also matches its absence, because the two sides are read at different moments.
+        """Returns whether both stand for the same value, with expiries at most EXPIRY_TOLERANCE_MS apart. A key or field that
+        expires about now also matches its absence, because the two sides are read at different moments.
         """
         soon_ms = wall_ms() + EXPIRY_TOLERANCE_MS
         one = self._at(soon_ms)
@@ -61,11 +59,8 @@ ABSENT = Fingerprint(b"", 0)
 
 
 def digest_of(kind: str, value: bytes | Members, expiries: Members, labels: object, siblings: object) -> bytes:
-    """Returns the digest of a value for its fingerprint. It also covers the type, the `labels` (content type and flags) and
-    the older `siblings`.
-
-    `expiries` has the expiry of each member that has one. Those members are hashed apart, so that they can be taken out when
-    they expire.
+    """Returns the digest of a value with its type, its `labels` (content type and flags) and its older `siblings`. The members in
+    `expiries` are hashed apart, so that they can be taken out when they expire.
     """
     digest = xxh3_128(_array_head(4) + encode(kind))
     if isinstance(value, bytes):

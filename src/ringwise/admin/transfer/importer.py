@@ -56,10 +56,7 @@ class Outcome(NamedTuple):
 
 
 class Importer:
-    """One run of an import, which copies the keys of a source into the cluster and compares the two.
-
-    `progress` is called with the name of a phase, and with how many more keys are done.
-    """
+    """One run of an import. `progress` is called with the name of a phase, and with how many more keys are done."""
 
     def __init__(
         self,
@@ -91,10 +88,7 @@ class Importer:
             self._progress("copying", len(outcomes))
 
     def copy_all(self, target: Target) -> Iterator[list[Outcome]]:
-        """Brings all keys of a bucket up to date as the caller iterates, and yields the outcomes in batches.
-
-        It begins with the keys that the journal has and the source has lost, which may have to be deleted.
-        """
+        """Does what `copy_pages` does for a whole bucket. Keys that the journal has and the source has lost come first."""
         deleted = (self._source.missing(target.label, keys) for keys in self._journal.pages())
         yield from self.copy_pages(target, chain(deleted, self._source.pages(target.label)))
         self._journal.finish()
@@ -141,10 +135,8 @@ class Importer:
     def _decide(
         self, key: bytes, present: Fingerprint, wanted: Fingerprint, last: Fingerprint
     ) -> tuple[bool, Fingerprint]:
-        """Returns whether to write or delete a key in the cluster, and the fingerprint that the journal is to have
-        afterwards.
-
-        `present` is the key in the cluster, `wanted` the key in the source, and `last` what the journal says of it now.
+        """Returns whether to write or delete a key, and the journal's next fingerprint of it. `present` is the key in the
+        cluster, `wanted` the key in the source, and `last` the key in the journal.
         """
         if wanted == ABSENT:
             return self._release(key, present, last)
@@ -157,12 +149,8 @@ class Importer:
         return False, last
 
     def _release(self, key: bytes, present: Fingerprint, last: Fingerprint) -> tuple[bool, Fingerprint]:
-        """Decides on a key that the source does not have. Returns whether to delete it, and the fingerprint that the journal
-        is to have afterwards.
-
-        `present` is the key in the cluster, and `last` what the journal says of it now. Without `replace`, the key stays if a
-        client has changed it, or if another source has imported it too. The journal's notes on the other sources are updated
-        as needed.
+        """Does what `_decide` does for a key that the source lacks, and updates the journal's notes on the other sources. Without
+        `replace`, the key stays if a client has changed it, or if another source has imported it, too.
         """
         claims = self._journal.claims(key)
         holders = _holders(present, claims)
@@ -196,9 +184,7 @@ class Importer:
             self._progress("comparing", 0)
 
     def not_imported(self, key: bytes) -> Outcome:
-        """Returns the outcome for a key that the cluster has, but neither this source nor its journal. It names any other
-        source that the key came from.
-        """
+        """Returns the outcome for a key that only the cluster has. It names any other source that the key came from."""
         claims = self._journal.claims(key)
         reason = f"it came from {claims[0].source}" if claims else "it stays"
         return Outcome(Entry(key), Verdict.ONLY_IN_CLUSTER, reason)
@@ -218,9 +204,7 @@ class Importer:
             self.differing.add(bucket, entry.key, "the cluster has no such bucket; the next import creates it")
 
     def _comparable(self, bucket: str) -> Iterator[list[Entry]]:
-        """Yields in batches the entries of the source that the cluster should have. Entries that cannot be imported are noted
-        as left out.
-        """
+        """Yields in batches the entries that the cluster should have, and notes those that cannot be imported as left out."""
         for batch in self._batches(bucket, self._source.pages(bucket)):
             for entry in batch:
                 if entry.refusal:
@@ -260,9 +244,7 @@ class Importer:
             yield from _bounded(map(checked, self._source.read(bucket, keys)), Entry.memory_bytes)
 
     def _pairs(self, target: Target, batch: list[Entry]) -> Iterator[tuple[Entry, Entry]]:
-        """Reads the keys of a batch from the cluster, and returns pairs (entry in the cluster, entry in the source). Refused
-        entries are skipped.
-        """
+        """Reads a batch from the cluster, except refused entries. Returns pairs (entry in the cluster, entry in the source)."""
         possible = [entry for entry in batch if not entry.refusal]
         return zip(target.read([entry.key for entry in possible]), possible, strict=True)
 
@@ -280,16 +262,12 @@ def _bounded[T](items: Iterable[T], bytes_of: Callable[[T], int]) -> Iterator[li
 
 
 def _holders(present: Fingerprint, claims: list[Claim]) -> list[Claim]:
-    """Returns the claims of those other sources whose imported value the key still has in the cluster, where its fingerprint
-    is `present`.
-    """
+    """Returns the claims of those other sources whose imported value the `present` key still has."""
     return [claim for claim in claims if _is_ours(present, claim.fingerprint)]
 
 
 def _is_ours(present: Fingerprint, last: Fingerprint) -> bool:
-    """Returns whether a key is still as an import has left it: whether `present`, its fingerprint in the cluster, fits the
-    journal's note `last`.
-    """
+    """Returns whether the `present` key is still as an import has left it, by the journal's note `last`."""
     return any(
         present == ABSENT if state in (ABSENT, RELEASED) else state == WRITING or present.matches(state)
         for state in states_in(last)

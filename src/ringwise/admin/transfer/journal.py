@@ -34,16 +34,12 @@ CREATE TABLE IF NOT EXISTS aliases (alias PRIMARY KEY, route);
 
 
 def either(before: Fingerprint, after: Fingerprint) -> Fingerprint:
-    """Returns the journal's note for a key that is being written. The note stands for both states, `before` and `after` the
-    write.
-    """
+    """Returns the note for a key that is being written, which stands for its states both `before` and `after` the write."""
     return Fingerprint(_EITHER + msgpack.encode(sorted({*states_in(before), after})), 0)
 
 
 def states_in(noted: Fingerprint) -> list[Fingerprint]:
-    """Returns the fingerprints that a note of the journal stands for: several if the key was being written, and otherwise
-    just the note itself.
-    """
+    """Returns the fingerprints that a note stands for: several if the key was being written, and otherwise the note itself."""
     if noted.digest.startswith(_EITHER):
         return msgpack.decode(noted.digest.removeprefix(_EITHER), type=list[Fingerprint])
     return [noted]
@@ -58,10 +54,8 @@ class Claim(NamedTuple):
 
 
 class Journal:
-    """Remembers the fingerprint of each key that imports have written. Without a path, the journal is temporary.
-
-    `route` is "SOURCE to CLUSTER", so that several imports can share a file. All methods raise sqlite3.Error, also if another
-    import has the file open.
+    """Without a path, the journal is temporary. `route` is "SOURCE to CLUSTER", so that several imports can share a file. All
+    methods raise sqlite3.Error, also if another import has the file open.
     """
 
     def __init__(self, path: Path | None = None, route: str = "") -> None:
@@ -82,10 +76,8 @@ class Journal:
         self._database.close()
 
     def recognize(self, ids: Iterable[str], members: Iterable[str]) -> None:
-        """Takes over the notes of earlier imports that read the same source under another name, such as before a failover.
-
-        An earlier import counts if it saw one of the source's `ids`, or if it read one of the addresses in `members` as a
-        single server.
+        """Takes over the notes of earlier imports that read this source under another name, as before a failover. Such an import
+        saw one of the `ids`, or read one of the addresses in `members` as a single server.
         """
         with self._database as database:
             known = dict(database.execute("SELECT alias, route FROM aliases"))
@@ -102,9 +94,7 @@ class Journal:
             database.executemany("REPLACE INTO aliases VALUES (?, ?)", [(alias, self._route) for alias in aliases])
 
     def all_keys(self, label: str) -> Iterator[bytes]:
-        """Yields the keys that earlier runs of this import have left in a bucket, including those from before a flush of the
-        bucket.
-        """
+        """Yields the keys that earlier runs of this import have left in a bucket, including those from before a flush."""
         query = "SELECT key FROM keys WHERE bucket IN (SELECT +id FROM buckets WHERE route = ? AND label = ?)"
         return (key for (key,) in self._database.execute(query, (self._route, label)))
 
@@ -114,9 +104,7 @@ class Journal:
         return [label for (label,) in self._database.execute(query, (self._route,))]
 
     def select(self, label: str, incarnation: str) -> None:
-        """Chooses the bucket that the following calls work on. A flush gives a bucket another `incarnation`, for which the
-        journal has no keys yet.
-        """
+        """Chooses the bucket for the following calls. After a flush, the journal has no keys yet for its new `incarnation`."""
         name = (self._route, label, incarnation)
         self._database.execute("INSERT OR IGNORE INTO buckets VALUES (NULL, ?, ?, ?)", name)
         query = "SELECT id FROM buckets WHERE route = ? AND label = ? AND incarnation = ?"
@@ -130,9 +118,7 @@ class Journal:
         ]
 
     def finish(self) -> None:
-        """Notes that this source has been imported completely into the selected bucket, so its notes are now newer than those
-        of other sources.
-        """
+        """Notes that this source is completely imported into the selected bucket, so its notes are the newest."""
         with self._database as database:
             database.execute("REPLACE INTO runs VALUES (NULL, ?)", (self._bucket,))
 
@@ -144,9 +130,7 @@ class Journal:
         return [claim for claim in claims if claim.fingerprint not in (ABSENT, RELEASED)]
 
     def hand_over(self, key: bytes, fingerprint: Fingerprint) -> None:
-        """Sets the notes that other sources have on a key to `fingerprint`, the state in which this source leaves the key.
-        The next `update` commits that.
-        """
+        """Sets the notes of other sources on a key to the state in which this source leaves it. The next `update` commits."""
         for bucket, _, _ in self._others:
             if self._get(bucket, key) not in (ABSENT, RELEASED):
                 self._put(bucket, key, fingerprint)
@@ -157,9 +141,7 @@ class Journal:
                 self._put(self._bucket, key, fingerprint)
 
     def pages(self) -> Iterator[list[bytes]]:
-        """Yields in pages the keys that the journal has for the selected bucket. The caller may update the journal between
-        two pages.
-        """
+        """Yields the keys of the selected bucket in pages. The caller may update the journal between two pages."""
         query = "SELECT key FROM keys WHERE bucket = ? AND key > ? ORDER BY key LIMIT ?"
         keys = [b""]
         while keys := [key for (key,) in self._database.execute(query, (self._bucket, keys[-1], PAGE_KEYS))]:

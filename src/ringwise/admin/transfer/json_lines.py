@@ -62,9 +62,7 @@ WHERE (this.part > 1 OR this.more) AND problem IS NOT NULL ORDER BY this.rowid L
 
 
 class _Object(msgspec.Struct, forbid_unknown_fields=True):
-    """The base of all JSON objects in the file. An unknown field is an error, or a misspelling could cost a key its expiry
-    unnoticed.
-    """
+    """An object in the file. An unknown field is an error, or a misspelling could cost a key its expiry unnoticed."""
 
 
 class _Binary(_Object):
@@ -126,9 +124,7 @@ def key_lines(bucket: str, entry: Entry) -> Iterator[bytes]:
 
 
 def _fields_of(version: Version, page: list[Pair]) -> dict[str, object]:
-    """Returns the JSON fields of a version: its value, and any expiries, content type and flags. For a collection, the value
-    has only the members in `page`.
-    """
+    """Returns the JSON fields of a version. For a collection, the value has only the members in `page`."""
     value: object
     if isinstance(version.value, bytes):
         value = _text_of(version.value)
@@ -159,9 +155,7 @@ def _text_of(value: bytes) -> object:
 
 
 class FileSource:
-    """A file of JSON Lines as the `Source` of an import. It keeps the lines in a temporary SQLite file, because a pipe can be
-    read only once.
-    """
+    """The `Source` for a file of JSON Lines. It keeps the lines in a temporary SQLite file, since a pipe is read only once."""
 
     def __init__(self, listed_max: int | None = None) -> None:
         self.expired = Findings(listed_max)
@@ -246,10 +240,8 @@ class FileSource:
             self._times_in_seconds += expiry_ms in _SECONDS
 
     def _add_library(self, line: _LibraryLine) -> None:
-        """Remembers a library of functions. Raises ValueError if its code does not declare its name, or differs from an
-        earlier line's.
-
-        The same library may come again, because exports of several buckets may have been joined.
+        """Raises ValueError if the library's code does not declare its name, or differs from an earlier line's. The same library
+        may come again, because exports of several buckets may have been joined.
         """
         name = line.library.encode()
         code = _bytes_of(line.code)
@@ -302,10 +294,7 @@ def _head_of(numbered: Iterator[tuple[int, bytes]]) -> list[tuple[int, bytes]]:
 
 
 def _other_kind(head: list[bytes]) -> str | None:
-    """Returns a message that says what the input is instead, if its first lines are not JSON Lines, and otherwise None.
-
-    The message continues the words "the input".
-    """
+    """If the first lines are not JSON Lines, returns what they are instead, to continue the words "the input"."""
     if not head:  # as behind an export that could not begin
         return "is empty"
     if head[0][257:262] == b"ustar":
@@ -334,10 +323,8 @@ def _reason(error: Exception) -> str:
 
 
 def _entry_of(line: _KeyLine, later_parts: Iterable[_KeyLine] = ()) -> Entry:
-    """Builds the entry of a key from its line, and from the `later_parts` of a large collection. Raises ValueError for
-    invalid lines.
-
-    Expired siblings are left out. If the newest version has expired, the key is absent, so the entry has no versions (V6).
+    """Builds the entry of a key from its line and the `later_parts` of a large collection, or raises ValueError. Expired siblings
+    are left out. If the newest version has expired, the entry has no versions (V6).
     """
     if line.type != "string" and (line.content_type or line.flags):
         raise ValueError("only a string has a content type and flags")
@@ -357,10 +344,7 @@ def _is_over(expiry_ms: int) -> bool:
 
 
 def _version_of(kind: str, fields: _Sibling, later_parts: Iterable[_KeyLine] = ()) -> Version | None:
-    """Builds a version of the type `kind` from its JSON fields, and from the `later_parts` of a large collection.
-
-    Returns None for a hash whose fields have all expired. Raises ValueError if the value does not fit the type.
-    """
+    """Returns None for a hash whose fields have all expired. Raises ValueError if the value does not fit the type `kind`."""
     expiry_ms = int(fields.expires_at_ms or 0)
     try:
         if kind in COLLECTIONS and isinstance(fields, _KeyLine):

@@ -24,10 +24,8 @@ def libraries_in(reply: Any) -> list[tuple[bytes, bytes]]:
 
 
 class LibrarySource:
-    """Libraries of functions as the `Source` of an import, made from their names and codes.
-
-    A name may repeat, since each primary of a Redis Cluster has its own libraries. If the codes differ, that library is
-    refused.
+    """The `Source` for pairs of name and code. A name may repeat, since each primary of a Redis Cluster has its own libraries. If
+    the codes differ, that library is refused.
     """
 
     def __init__(self, libraries: Iterable[tuple[bytes, bytes]]) -> None:
@@ -74,12 +72,7 @@ class ClusterLibraries:
         return LibrarySource(self.all() if keys else ()).read(LABEL, keys)
 
     def write(self, changes: list[tuple[Entry, Entry]], *, overwrites: bool) -> dict[bytes, Unwritten]:
-        """Loads, replaces or deletes libraries, given pairs of the present and the wanted entry. Returns the reason for each
-        that the cluster refuses.
-
-        Refused changes are tried again as long as others succeed, because a function may have moved from one library to
-        another.
-        """
+        """Tries refused changes again as long as others succeed, because a function may have moved to another library."""
         while True:
             refusals = {new.key: Unwritten(reason) for old, new in changes if (reason := self._write(old, new))}
             if len(refusals) == len(changes):
@@ -87,9 +80,7 @@ class ClusterLibraries:
             changes = [(old, new) for old, new in changes if new.key in refusals]
 
     def _write(self, old: Entry, new: Entry) -> str:
-        """Loads or replaces a library, or deletes it if `new` has no versions. Returns why the cluster refuses that, or "" on
-        success.
-        """
+        """Loads or replaces a library, or deletes it if `new` has no versions. Returns why the cluster refuses that, or ""."""
         load = [b"LOAD", b"REPLACE"] if old.versions else [b"LOAD"]
         words: list[Any] = [*load, new.versions[0].value] if new.versions else [b"DELETE", new.key]
         try:

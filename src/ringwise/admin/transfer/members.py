@@ -25,9 +25,7 @@ PAGE_BYTES = 256 * 1024  # the size of a page, apart from its last member
 
 
 class MemberTable(Mapping[bytes, bytes]):
-    """The members of one collection, sorted by name. When they outgrow MEMORY_BYTES_MAX, they move to a temporary file, which
-    is deleted with the table.
-    """
+    """Members sorted by name. When they outgrow MEMORY_BYTES_MAX, they move to a file, which is deleted with the table."""
 
     def __init__(self) -> None:
         self.added_bytes = 0  # the bytes of all added names and values, including those that came twice
@@ -35,9 +33,7 @@ class MemberTable(Mapping[bytes, bytes]):
         self._file: sqlite3.Connection | None = None
 
     def update(self, page: Members) -> None:
-        """Adds the members of a page, and replaces those with the same names. Raises StartError if the temporary file fails,
-        as on a full disk.
-        """
+        """Adds or replaces members. Raises StartError if the temporary file fails, as on a full disk."""
         self._members.update(page)
         self.added_bytes += sum(map(len, page)) + sum(map(len, page.values()))
         if self._file is None and self.added_bytes + MEMBER_BYTES * len(self._members) <= MEMORY_BYTES_MAX:
@@ -93,9 +89,7 @@ class MemberTable(Mapping[bytes, bytes]):
 
 
 def sizes_of(value: bytes | Members) -> tuple[int, int]:
-    """Returns the bytes of all names and values of a collection together, and the bytes of the longest one. For a string,
-    both are its length.
-    """
+    """Returns the bytes of all names and values together, and of the longest one. For a string, both are its length."""
     if isinstance(value, MemberTable):
         return value.sizes()
     sizes = [len(value)] if isinstance(value, bytes) else list(map(len, chain(value, value.values())))
@@ -107,18 +101,12 @@ def in_order(members: Members) -> Iterable[Pair]:
 
 
 def by_hash(members: Members) -> Iterable[Pair]:
-    """Returns the (name, value) pairs of a collection. Those of a large one come in the order of their hashes, in which nodes
-    store them.
-
-    So a write of many members changes few pages at the nodes.
-    """
+    """Returns the pairs of a large collection in the order in which nodes store them, so that a write changes few pages."""
     return members.by_hash() if isinstance(members, MemberTable) else members.items()
 
 
 def fits_one_record(members: Members) -> bool:
-    """Returns whether a collection is small enough for a single record, which is all that releases without paged collections
-    can take.
-    """
+    """Returns whether a collection fits into a single record, which is all that releases without pages can take."""
     return sizes_of(members)[0] + VERSION_BYTES_MIN * len(members) <= WHOLE_BYTES
 
 
@@ -137,7 +125,5 @@ def in_pages(pairs: Iterable[Pair]) -> Iterator[list[Pair]]:
 
 
 def next_count(count: int, size_bytes: int) -> int:
-    """Returns how many members to ask for in the next page, so that it has about PAGE_BYTES. The last page had `count`
-    members and `size_bytes` bytes.
-    """
+    """Returns how many members make about PAGE_BYTES, if the last page had `count` members and `size_bytes` bytes."""
     return max(1, min(PAGE_MEMBERS, PAGE_BYTES * count // (size_bytes + 1)))

@@ -46,9 +46,7 @@ def header_of(version: int) -> bytes:
 
 
 def version_in(header: bytes) -> int:
-    """Returns the RDB version that the header of a file names. Raises RdbError if the header is damaged, or the version is
-    not supported.
-    """
+    """Raises RdbError if the header is damaged, or its version is not supported."""
     if not (found := re.fullmatch(rb"REDIS(\d{4})|VALKEY(\d{3})", header)):
         raise RdbError("its header is damaged or cut off")
     try:
@@ -60,10 +58,7 @@ def version_in(header: bytes) -> int:
 
 
 def verified_end(file: IO[bytes]) -> int:
-    """Checks the end and the checksum of an RDB file, and returns the offset at which the checksum begins.
-
-    Raises RdbError if the file is cut off or damaged. This check takes far less time than decoding the file.
-    """
+    """Returns the offset of the file's checksum. Raises RdbError if it is cut off or damaged, far sooner than decoding would."""
     end = file.seek(0, SEEK_END)
     file.seek(max(0, end - _MARK_BYTES))
     if re.fullmatch(rb"[0-9a-f]{%d}" % _MARK_BYTES, file.read()):

@@ -60,11 +60,7 @@ class RdbSource:
         self._file.close()
 
     def load(self, stream: IO[bytes], name: str = "") -> None:
-        """Copies the RDB file from the stream to a temporary file, checks all of it, and notes where each key is. `name` is
-        the file's name.
-
-        Raises TransferError if the file is invalid, and passes on the errors of the stream.
-        """
+        """Copies and checks the file called `name`. Raises TransferError if it is invalid, and the errors of the stream."""
         self._is_aof_base = name.endswith(".base.rdb")  # a snapshot that was made the base has no property that says so
         try:
             self._version = version_in(header := stream.read(HEADER_BYTES))

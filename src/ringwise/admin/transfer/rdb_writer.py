@@ -43,9 +43,8 @@ SERVERS = {  # each stands for the releases up to the next one
 
 
 def databases_of(buckets: Iterable[str], chosen: Mapping[str, int]) -> dict[str, int]:
-    """Returns the number of the Redis database for each bucket: the one in `chosen`, or else the number in the bucket's name.
-
-    Raises TransferError unless each bucket has a database of its own, because Redis refuses a file that has a key twice.
+    """Returns the Redis database of each bucket: the one in `chosen`, or else the number in the bucket's name. Raises
+    TransferError unless each bucket has its own, because Redis refuses a file that has a key twice.
     """
     taken: dict[int, str] = {}
     for bucket in buckets:
@@ -59,9 +58,7 @@ def databases_of(buckets: Iterable[str], chosen: Mapping[str, int]) -> dict[str,
 
 
 class RdbWriter:
-    """Writes an RDB file that the given `server` can load. Whatever that format cannot hold is added to `losses`. All methods
-    raise OSError.
-    """
+    """Writes a file that `server` can load, and adds to `losses` what that format cannot hold. All methods raise OSError."""
 
     def __init__(self, output: IO[bytes], server: str, databases: Mapping[str, int], losses: Findings) -> None:
         self._output = output

@@ -31,10 +31,7 @@ class Layout:
     ids: list[str] = field(default_factory=list)  # each of them identifies the source, whatever its addresses are
 
     def is_scannable(self) -> bool:
-        """Returns whether a scan of the primaries in their order finds every key, as long as the layout stays as it is.
-
-        For that, each slot must have a primary, and no primary may both send and receive slots.
-        """
+        """Returns whether a scan of the primaries in their order finds every key, as long as the layout stays as it is."""
         slots = {slot for primary in self.primaries for slot in primary.slots}
         return len(slots) == SLOTS and not any(primary.outgoing and primary.incoming for primary in self.primaries)
 
@@ -48,10 +45,8 @@ class _ClusterNode(NamedTuple):
 
 
 def cluster_layout(seed: RedisServer, connect: Connect) -> Layout:
-    """Returns the layout of the Redis Cluster that `seed` belongs to. Raises TransferError if its nodes cannot be asked or
-    disagree.
-
-    Each primary is asked for its own slots, because only the two ends of a move know of it.
+    """Returns the layout of the Redis Cluster of `seed`. Each primary is asked for its own slots, because only the two ends of a
+    move know of it. Raises TransferError if the nodes cannot be asked or disagree.
     """
     nodes = [node for node in _cluster_nodes(seed) if not node.flags & {"handshake", "noaddr"}]
     primaries = []
@@ -87,10 +82,7 @@ def _cluster_nodes(server: RedisServer) -> list[_ClusterNode]:
 
 
 def master_name(sentinel: RedisServer, wanted: str | None) -> str:
-    """Returns the name of the master to import: `wanted`, or if that is None, the only master that the Sentinel watches.
-
-    Raises TransferError if there is no such master.
-    """
+    """Returns the master to import: `wanted`, or else the only one that the Sentinel watches. Raises TransferError."""
     names = sorted(master["name"] for master in _instances(sentinel, "MASTERS"))
     if wanted in names or (wanted is None and len(names) == 1):
         return wanted or names[0]
@@ -99,10 +91,7 @@ def master_name(sentinel: RedisServer, wanted: str | None) -> str:
 
 
 def sentinel_layout(sentinel: RedisServer, connect: Connect, name: str) -> Layout:
-    """Asks a Sentinel for the master with this name, and returns a layout with that master as its only primary.
-
-    Raises TransferError if the Sentinel does not watch that master, or names a server that is no master.
-    """
+    """Raises TransferError if the Sentinel does not watch a master with this name, or names a server that is no master."""
     address = sentinel.call(b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", name.encode())
     if not address:
         raise Unavailable(f"the Sentinel at {sentinel.name} no longer watches {name}")

@@ -35,9 +35,7 @@ class Answer(NamedTuple):
 
 
 class RedisRouter:
-    """Routes commands to the servers of a source: one Redis, a Redis Cluster or a Sentinel's master. All methods raise
-    TransferError.
-    """
+    """Routes commands to one Redis, a Redis Cluster or a Sentinel's master. All methods raise TransferError."""
 
     def __init__(self, address: Address, login: Login, master: str | None) -> None:
         self.layout = Layout("", [])
@@ -68,21 +66,16 @@ class RedisRouter:
         return self._patiently(lambda: [ask(primary) for primary in self.layout.primaries])
 
     def ask(self, bucket: str, requests: list[tuple[bytes, list[Words]]]) -> list[Answer]:
-        """Sends the commands for each key to the server that has the key, and returns that server and its replies for each
-        request, in order.
-
-        A request is a key with its commands. Redirections are followed, and a failover is waited for. A reply is an error
-        only if the key has another type, or if a stream or its group has gone. Other errors are raised.
+        """Sends the commands of each key to its server, and returns that server and its replies, in order. It follows
+        redirections, and waits for a failover. A reply is an error only if the key has another type, or if a stream or its group
+        has gone. Other errors are raised.
         """
         answers: dict[int, Answer] = {}
         self._patiently(lambda: self._collect(bucket, requests, answers))
         return [answers[at] for at in range(len(requests))]
 
     def pages(self, bucket: str) -> Iterator[list[bytes]]:
-        """Yields in pages all keys of a bucket that exist throughout the iteration, each once.
-
-        If slots keep moving, so that no scan is certain to be complete, it sets `may_have_missed_keys`.
-        """
+        """Yields in pages all keys that exist throughout, each once. If slots keep moving, it sets `may_have_missed_keys`."""
         with closing(sqlite3.connect("")) as seen:  # a temporary file
             seen.execute("CREATE TABLE keys (key PRIMARY KEY) WITHOUT ROWID")
             for keys in self._scans(bucket):
@@ -108,11 +101,7 @@ class RedisRouter:
         self.may_have_missed_keys = True
 
     def _collect(self, bucket: str, requests: list[tuple[bytes, list[Words]]], answers: dict[int, Answer]) -> None:
-        """Sends the requests that have no answer yet, follows MOVED and ASK, and stores each answer in `answers` under its
-        request's index.
-
-        Raises Unavailable after too many redirections.
-        """
+        """Adds the missing `answers`, by the index of their requests. Raises Unavailable after too many redirections."""
         receivers: dict[int, RedisServer] = {}  # by request, the server that an ASK has named for its key
         for _ in range(REDIRECTS_MAX):
             batches: dict[RedisServer, dict[int, list[Words]]] = defaultdict(dict)
@@ -151,9 +140,7 @@ class RedisRouter:
         return isinstance(error, NotReady) or self.is_cluster or self._master is not None
 
     def _patiently[T](self, attempt: Callable[[], T]) -> T:
-        """Calls `attempt`, and returns its result. If a server is unavailable for a reason that may pass, it refreshes the
-        layout and tries again, for up to PATIENCE_S.
-        """
+        """Repeats `attempt` on a fresh layout for up to PATIENCE_S, while a server is unavailable for a reason that may pass."""
         deadline = None
         while True:
             try:
@@ -167,9 +154,7 @@ class RedisRouter:
                 time.sleep(PAUSE_S)
 
     def refresh(self) -> Layout:
-        """Finds the primaries anew, replaces broken connections to them, and returns the new layout. Raises TransferError if
-        a primary has restarted.
-        """
+        """Finds the primaries anew, and replaces broken connections to them. Raises TransferError if one has restarted."""
         try:
             layout = self._layout_from(self._connect(self._seeds[0]))
         except Unavailable:

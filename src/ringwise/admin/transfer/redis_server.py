@@ -46,10 +46,7 @@ class Login(NamedTuple):
 
 
 class RedisServer:
-    """A connection to one server of a source. It never reconnects, so the cursors that the server returns stay valid.
-
-    All methods raise TransferError.
-    """
+    """It never reconnects, so the cursors that the server returns stay valid. All methods raise TransferError."""
 
     def __init__(self, address: Address, login: Login, kind: type[Connection] = Connection) -> None:
         self.address = address
@@ -75,20 +72,15 @@ class RedisServer:
         return _fields(self.call(b"INFO", *sections))
 
     def probe(self) -> None:
-        """Checks with DBSIZE that the server serves reads, and raises NotReady if it does not yet.
-
-        PING would not do, because it also fails while Redis cannot write to its disk.
-        """
+        """Raises NotReady unless the server serves reads. PING would not do: it also fails while Redis cannot write to disk."""
         self.call(b"DBSIZE")
 
     def call(self, *words: bytes, bucket: str = "") -> Any:
         return self.checked(words, *self.exchange([words], bucket))
 
     def exchange(self, requests: list[Words], bucket: str = "") -> list[Any]:
-        """Sends the requests, after selecting the database of `bucket` if one is named, and returns the replies, with error
-        replies among them.
-
-        While a script keeps the server busy, all requests are repeated, for up to TIMEOUT_S.
+        """Sends the requests to the database of `bucket`, if one is named, and returns the replies, including errors. While a
+        script keeps the server busy, all requests are repeated, for up to TIMEOUT_S.
         """
         if bucket and bucket != self._bucket:
             self.call(b"SELECT", bucket.removeprefix("db").encode())
@@ -109,10 +101,8 @@ class RedisServer:
         return replies
 
     def continues(self, earlier: RedisServer) -> bool:
-        """Returns whether this server still has the data of the `earlier` connection to its address.
-
-        That holds for the same process, and for a replica that ran beside that process and has taken over its address, as in
-        a hosted service.
+        """Returns whether this server still has the data of the `earlier` connection to its address. That holds for the same
+        process, and for a replica that ran beside it and has taken over its address, as in a hosted service.
         """
         if self.greeting.get("run_id") == earlier.greeting.get("run_id"):
             return True
@@ -121,9 +111,7 @@ class RedisServer:
         return ran_beside and info.get("master_replid2") == earlier.greeting.get("master_replid", "")
 
     def checked(self, words: Words, reply: Any) -> Any:
-        """Returns the reply to the command `words`. For an error reply, it raises NotReady if the cause is temporary, and
-        otherwise CommandRefused.
-        """
+        """Returns the reply to `words`. For an error, it raises NotReady if the cause is temporary, and else CommandRefused."""
         if not isinstance(reply, hiredis.ReplyError):
             return reply
         text = str(reply).rstrip(".")
@@ -132,9 +120,7 @@ class RedisServer:
         raise NotReady(message) if text.startswith(_TRANSIENT) else CommandRefused(message, text.partition(" ")[0])
 
     def _log_in(self, login: Login) -> dict[str, str]:
-        """Authenticates, and returns the fields of the server's INFO. A Sentinel may have the password of its master, another
-        one, or none.
-        """
+        """Logs in, and returns the server's INFO. A Sentinel may have the password of its master, another one, or none."""
         auth = (b"AUTH", *(word.encode() for word in (login.username, login.password) if word))
         verdict = self.exchange([auth])[0] if login.password else None
         if str(verdict).startswith(_TRANSIENT):  # a server with too many clients says so only once

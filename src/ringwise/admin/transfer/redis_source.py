@@ -87,17 +87,12 @@ class RedisSource:
         self.router = RedisRouter((host, port), login, master)
 
     def greet(self) -> list[str]:
-        """Finds the servers, logs in, and returns warnings about data that the import may miss. Raises TransferError if that
-        fails.
-        """
+        """Finds the servers, logs in, and returns the `warnings`. Raises TransferError."""
         self.router.open()
         return self.warnings()
 
     def warnings(self, problem: str = "") -> list[str]:
-        """Returns warnings about data that the import may miss, such as the latest writes if the source is a stale replica.
-
-        `problem` is a problem of the replication that was seen during the last reads. It is reported even if it is over.
-        """
+        """Returns warnings about data that the import may miss. A `problem` of the replication is named even if it is over."""
         warnings = []
         infos = self._infos()
         if problem := problem or self.replication().problem:
@@ -109,11 +104,7 @@ class RedisSource:
         return warnings
 
     def replication(self) -> Replication:
-        """Returns how long ago the source has heard from its primary, or what is wrong with that link. A source that is a
-        primary gets the defaults.
-
-        Only a single server can be a replica, because for other sources the router finds the primaries.
-        """
+        """Only a single server can be a replica, because for other sources the router finds the primaries."""
         for info in self.router.on_primaries(lambda primary: primary.server.info(b"replication")):
             if info.get("master_link_status") == "down":
                 return Replication(problem="this Redis is a replica that has lost its primary")
@@ -124,10 +115,7 @@ class RedisSource:
         return Replication()
 
     def libraries(self) -> list[tuple[bytes, bytes]] | None:
-        """Returns the name and the code of each library of functions on all primaries.
-
-        Returns None if Redis is too old for functions, or the user may not list them.
-        """
+        """Returns the name and code of each library, or None if Redis has no functions, or the user may not list them."""
         try:
             replies = self.router.on_primaries(lambda primary: primary.server.call(*libraries.LIST))
         except CommandRefused as error:
@@ -159,10 +147,7 @@ class RedisSource:
         return {bucket for bucket, _ in lines}
 
     def stream_states(self, bucket: str, keys: list[bytes]) -> dict[bytes, bytes]:
-        """Reads the state of each stream (its last id, counters and groups), and returns its digest by key.
-
-        A key is left out if the stream or one of its groups has just gone.
-        """
+        """Returns the `streams.state_digest` of each stream, unless the stream or one of its groups has just gone."""
         found = {key: Collector("stream") for key in keys}
         readers = {key: streams.read_state(key, found[key].stream) for key in keys}
         reads = {key: next(reader) for key, reader in readers.items()}
@@ -203,10 +188,7 @@ class RedisSource:
         return _scan(key, kind, b"0", FIRST_MEMBERS) if kind in COLLECTIONS and kind != "stream" else (b"EXISTS", key)
 
     def _entry(self, bucket: str, key: bytes, kind: str, first: _Reading) -> Entry | None:
-        """Builds the entry of a key of the type `kind` from the answer to its first read, and reads the rest of a collection.
-
-        Returns None if the key has changed its type, expiry or server meanwhile, so that it must be read again.
-        """
+        """Completes the entry from the `first` read. Returns None if the key has changed its type, expiry or server meanwhile."""
         _, kind_now, expiry_ms, reply = first
         if kind_now != kind or expiry_ms is None:
             return None
@@ -224,11 +206,7 @@ class RedisSource:
         return Entry(key, [version]) if is_read and (version := found.version(expiry_ms)) else None
 
     def _read_pages(self, bucket: str, key: bytes, first: _Reading, found: Collector) -> bool:
-        """Adds the page in `first` and all further pages of a collection to `found`. It stops early if the collection exceeds
-        the cluster's limit.
-
-        Returns False if the key has changed its type or its server meanwhile.
-        """
+        """Adds all pages of a collection to `found`, up to the cluster's limit. Returns False if its type or server changes."""
         kind = found.kind
         reply = first.reply
         cursor = b"0"
@@ -251,10 +229,8 @@ class RedisSource:
                 return False
 
     def _add_expiring(self, bucket: str, key: bytes, page: list[bytes], found: Collector) -> bool:
-        """Asks for the expiries of a page of hash fields, and adds the fields with them to `found`. Returns False if the key
-        is no longer a hash.
-
-        A field that has gone since the page was read is left out, or it would stay for ever.
+        """Adds a page of hash fields with their expiries, or returns False if the key is no longer a hash. A field that has gone
+        since the page was read is left out, or it would stay for ever.
         """
         read = b"HPEXPIRETIME", key, b"FIELDS", b"%d" % (len(page) // 2), *page[::2]
         ((_, kind, _, times),) = self._ask([read], bucket)
@@ -265,10 +241,7 @@ class RedisSource:
         return True
 
     def _read_stream(self, bucket: str, key: bytes, found: Collector) -> bool:
-        """Reads a stream with its groups into `found`, and stops early if it exceeds the cluster's limit.
-
-        Returns False if the stream or one of its groups has gone meanwhile.
-        """
+        """Reads a stream into `found`, up to the cluster's limit. Returns False if it or one of its groups has gone meanwhile."""
         reads = streams.read_from_redis(key, FIRST_MEMBERS, found.stream)
         reply = None
         while not self._is_too_large(found):
@@ -282,9 +255,7 @@ class RedisSource:
         return True
 
     def _is_too_large(self, found: Collector) -> bool:
-        """Returns whether the members read so far exceed the cluster's limit for a collection. Such a key is refused, so its
-        rest need not be read.
-        """
+        """Returns whether the members so far exceed the cluster's limit. Such a key is refused, so its rest need not be read."""
         limit = self._limits.collection_bytes
         return found.members.added_bytes > limit and sizes_of(found.members)[0] > limit
 
@@ -308,10 +279,7 @@ class RedisSource:
         return [(key, answer.replies[0].decode()) for key, answer in zip(keys, answers, strict=True)]
 
     def _ask(self, reads: list[Words], bucket: str) -> list[_Reading]:
-        """Sends commands that each read one key, and returns for each its reply, with the key's type and expiry.
-
-        Other clients may come between the commands, so it asks for the expiry both before and after each read.
-        """
+        """Sends reads of one key each. Other clients may come in between, so it asks for the expiry before and after each."""
         requests: list[tuple[bytes, list[Words]]] = []
         for read in reads:
             expiry = (b"TIME",), (b"PTTL", key := read[1])
@@ -332,9 +300,7 @@ def _reading_of(answer: Answer) -> _Reading:
 
 
 def _loaded_info(primary: Primary) -> dict[str, str]:
-    """Returns the INFO of a primary. Raises NotReady while the server loads its data, since INFO then lacks keys and whole
-    databases.
-    """
+    """Returns the INFO of a primary. Raises NotReady while it loads its data, since INFO then lacks keys and databases."""
     if (info := primary.server.info()).get("loading") == "1":
         raise NotReady(f"Redis at {primary.server.name} is loading its data")
     return info
@@ -346,9 +312,7 @@ def milliseconds_of(clock: Any) -> int:
 
 
 def _scan(key: bytes, kind: str, cursor: bytes, count: int) -> Words:
-    """Returns the command that reads about `count` members of a collection from `cursor` on. For a list, the cursor is an
-    index.
-    """
+    """Returns the command that reads about `count` members from `cursor` on. For a list, the cursor is an index."""
     words = (b"%d" % (int(cursor) + count - 1),) if kind == "list" else (b"COUNT", b"%d" % count)
     return (COLLECTIONS[kind].scan, key, cursor, *words)
 

@@ -43,10 +43,7 @@ SIBLINGS_BYTES_MAX = 16 * 1024 * 1024  # One command has at most so much, which 
 
 
 def temporary_name(key: bytes, key_bytes_max: int) -> bytes:
-    """Returns a new random name for the temporary key in which the value of `key` is collected.
-
-    The name begins as the key does, so it has the same hash tag, and a user with the right to a prefix may write it.
-    """
+    """Returns a random name that begins as `key` does. So it has the same hash tag, and needs the right to the same prefix."""
     ending = TEMPORARY + secrets.token_hex(TEMPORARY_DIGITS // 2).encode()
     return key[: key_bytes_max - len(ending)] + ending
 
@@ -85,10 +82,7 @@ def at_once(new: Entry, expected: bytes) -> Plan:
 
 
 def by_temporary(new: Entry, expected: bytes, temporary: bytes) -> Plan:
-    """Yields the commands that collect an entry in a temporary key, and then put it in the place of its key.
-
-    `expected` is the context that the key must still have, or empty for any.
-    """
+    """Yields the commands that collect an entry in a temporary key, and then place it. `expected` is as for `at_once`."""
     version = new.versions[0]
     last_word = b"%d" % new.versions[0].expiry_ms
     if version.type == "string":

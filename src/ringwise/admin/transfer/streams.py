@@ -64,10 +64,7 @@ def _id_of(text: str) -> Id:
 
 
 class StreamRows:
-    """Turns the parts of a stream into rows, the form in which nodes store it, and puts them into a table of members.
-
-    A consumer group may come again in each part that has more of its data.
-    """
+    """Puts the parts of a stream into a table of members, as rows. A group may come again in each part with more of its data."""
 
     def __init__(self, members: MemberTable) -> None:
         self._members = members
@@ -75,10 +72,7 @@ class StreamRows:
         self._entries = 0
 
     def add[Text](self, part: StreamValue[Text], bytes_of: Callable[[Text], bytes]) -> None:
-        """Adds the entries, counters and groups of one part of the stream. `bytes_of` converts its names and values to bytes.
-
-        Raises ValueError if an id is invalid, or an entry lacks a value.
-        """
+        """`bytes_of` converts names and values to bytes. Raises ValueError if an id is invalid, or an entry lacks a value."""
         values = []
         twins = Counter[Id]()
         head = self._head
@@ -109,17 +103,13 @@ class StreamRows:
 
 
 def with_groups(page: list[Pair], members: Members) -> set[bytes]:
-    """Returns a page of a stream's rows, together with the rows of the consumer groups that they belong to. Each row is its
-    name and value joined.
-    """
+    """Returns the rows of a page, and those of the groups that they belong to. Each row is its name and value joined."""
     groups = rows.groups_of(name for name, _ in page)
     return {*(name + rest for name, rest in page), *(name + members[name] for name in groups)}
 
 
 def value_of[Text](values: Iterable[bytes], text: Callable[[bytes], Text]) -> StreamValue[Text]:
-    """Builds a stream's entries, counters and groups from its stored rows, which may come in any order. `text` converts each
-    name and value.
-    """
+    """Builds a stream from its rows, which may come in any order. `text` converts each name and value."""
     stream: StreamValue[Text] = StreamValue()
     groups: dict[bytes, GroupValue[Text]] = {}
     for value in (ordered := sorted(values)):
@@ -159,20 +149,13 @@ def _named(flat: Sequence[Any]) -> dict[bytes, Any]:
 
 
 def _behind(text: str) -> bytes | None:
-    """Returns the stream id that directly follows the id `text`, or None if there is none.
-
-    A range begins with this id, because Redis knows exclusive ranges, which begin with `(`, only since 6.2.
-    """
+    """Returns the id that directly follows `text`, if any. Redis knows exclusive ranges only since 6.2."""
     following = rows.shifted(_id_of(text), 1)
     return following and text_of(following)
 
 
 def read_from_redis(key: bytes, count: int, stream: StreamRows) -> Generator[tuple[bytes, ...], Any]:
-    """Reads a whole stream from a Redis into `stream`. It yields each command to send, and the caller sends the reply back
-    into the generator.
-
-    All reads are short. The first asks for `count` entries.
-    """
+    """Reads a whole stream into `stream`, `count` entries first. It yields short commands, and is sent their replies."""
     start: bytes | None = b"-"
     while start:
         found = [(id_.decode(), fields) for id_, fields in (yield b"XRANGE", key, start, b"+", b"COUNT", b"%d" % count)]
@@ -183,10 +166,7 @@ def read_from_redis(key: bytes, count: int, stream: StreamRows) -> Generator[tup
 
 
 def read_state(key: bytes, stream: StreamRows) -> Generator[tuple[bytes, ...], Any]:
-    """Reads all of a stream but its entries into `stream`: the last id, the counters and the groups.
-
-    It yields each command to send to Redis, and the caller sends the reply back into the generator.
-    """
+    """Reads all of a stream but its entries, in the manner of `read_from_redis`."""
     info = _named((yield b"XINFO", b"STREAM", key))
     last = info[b"last-generated-id"].decode()
     deleted = info.get(b"max-deleted-entry-id", b"0-0").decode()

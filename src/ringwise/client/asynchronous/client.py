@@ -377,9 +377,7 @@ class AsyncClient:
         return results_by_key(list(requests), outcomes)
 
     async def _run[T](self, batch: Sequence[Command[T]], deadline: float, patience: float = 0.0) -> Exchange[T]:
-        """Sends the commands, to several nodes in turn if necessary, until each has an outcome. Returns the exchange that has
-        the outcomes. Each success puts the deadline `patience` seconds off.
-        """
+        """Asks nodes in turn until each command has an outcome. Each success puts the deadline `patience` seconds off."""
         exchange = Exchange(batch, self._routing, deadline, patience)
         while exchange.pending:
             pause = exchange.begin(time.monotonic())
@@ -392,9 +390,7 @@ class AsyncClient:
         return exchange
 
     async def _attempt[T](self, exchange: Exchange[T]) -> None:
-        """Sends the pending commands to the node that the exchange has chosen, and tells the exchange the replies or the
-        error.
-        """
+        """Sends the pending commands to the node that the exchange has chosen, and tells it the replies or the error."""
         pool = self._current_pool()
         address = exchange.address
         deadline = exchange.attempt_deadline
@@ -428,10 +424,8 @@ class AsyncClient:
     async def _queue[T](
         self, connection: Connection, queued: Sequence[Command[Any]], exchange: Exchange[T]
     ) -> hiredis.ReplyError | None:
-        """Sends MULTI and then the commands, and returns the first refusal, or None if all are queued.
-
-        The commands wait for the reply to MULTI, or they would run singly if it is refused. EXEC waits for theirs, so a node
-        that fails until then has applied nothing.
+        """Sends MULTI and the commands, and returns the first refusal, if any. The commands wait for the reply to MULTI, or they
+        would run singly if it is refused. EXEC waits for theirs, so a node that fails until then has applied nothing.
         """
         connection.in_multi = True
         replies = await connection.exchange(redis_commands.MULTI, 1, exchange.connect_deadline)
@@ -461,10 +455,7 @@ class AsyncClient:
             connection.greeted = True
 
     async def _learn_members(self, address: Address, connection: Connection, deadline: float) -> None:
-        """Asks the node for the addresses of all members if a refresh is due, and passes them to the routing.
-
-        With `spread_reads`, it also asks which members share a data centre.
-        """
+        """Asks the node for the members if a refresh is due, and with `spread_reads` also for their data centres."""
         if self._routing.wants_members(time.monotonic()):
             command = commands.members()
             (reply,) = await connection.exchange(command.wire, 1, deadline)

@@ -11,10 +11,7 @@ from ringwise.client.routing import Address
 
 
 class AsyncPool:
-    """The connections of one client. They belong to the event loop or process that opened them, which is the pool's `owner`.
-
-    In another event loop or process, the client makes a new pool.
-    """
+    """The connections of one client. They belong to the `owner`, the event loop or process that has opened them."""
 
     def __init__(self, size: int, tls: ssl.SSLContext | None) -> None:
         self.owner = current_owner()
@@ -26,10 +23,8 @@ class AsyncPool:
         self._free = Semaphore(size)
 
     async def acquire(self, address: Address, deadline: float, connect_deadline: float) -> Connection:
-        """Returns an idle or a new connection to the address, which the caller must `release`. The deadlines are monotonic
-        seconds.
-
-        Raises OSError if it cannot connect, TimedOut if all connections stay in use, and ValueError if the pool is closed.
+        """Returns an idle or a new connection, which the caller must `release`. The deadlines are monotonic seconds. Raises
+        OSError if it cannot connect, TimedOut if all connections stay in use, and ValueError if the pool is closed.
         """
         if self.closed:
             raise ValueError("the client is closed")
@@ -50,9 +45,7 @@ class AsyncPool:
             raise
 
     def release(self, address: Address, connection: Connection) -> None:
-        """Takes a connection back for later calls. It is closed instead if its call ended before the last reply or inside a
-        MULTI, or if the pool is closed.
-        """
+        """Takes a connection back, or closes it if its call has ended before the last reply or inside a MULTI."""
         with self._lock:
             if connection.usable and not connection.in_multi and not self.closed:
                 self._idle.setdefault(address, []).append(connection)
@@ -68,10 +61,8 @@ class AsyncPool:
             connection.close()
 
     def abandon(self) -> list[Connection]:
-        """Closes the pool and its idle connections, and returns those connections. The others are closed when their calls
-        end.
-
-        It takes no lock, because after a fork the lock may be held by a thread that only the parent has.
+        """Closes the pool, and closes and returns its idle connections. The others are closed when their calls end. It takes no
+        lock, because after a fork the lock may be held by a thread that only the parent has.
         """
         self.closed = True
         idle = self._idle
@@ -82,9 +73,7 @@ class AsyncPool:
         return closed
 
     async def close(self) -> None:
-        """Closes the pool, and waits until the sockets of its idle connections are closed. The others are closed when their
-        calls end.
-        """
+        """Does what `abandon` does, and waits until the sockets of the idle connections are closed."""
         with self._lock:
             closed = self.abandon()
         for connection in closed:

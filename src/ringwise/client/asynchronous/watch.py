@@ -43,7 +43,5 @@ async def states(
 
 
 def _identity(reply: Reply | None) -> object:
-    """Returns what tells a state from every other. Each write changes the context. The expiry of a sibling or of a hash's
-    field does not, so versions and values count too.
-    """
+    """Each write changes the context. The expiry of a sibling or of a hash's field does not, so versions and values count."""
     return None if reply is None else (reply.context, [(each.version, each.value) for each in reply.siblings])

@@ -64,9 +64,7 @@ class AsyncWriting:
         return seen.context
 
     async def _with_ttl(self, value: Value, seen: Reply | Unread | None) -> Value:
-        """Returns the value with the key's present time to live, if it keeps that. If the key has gone since it was `seen`,
-        the value gets the time that the key had then.
-        """
+        """Gives the value the key's time to live, if it keeps that. If the key has gone, that is the time which was `seen`."""
         if not value.keeps_ttl:
             return value
         left_ms = await self._send(commands.ttl_ms(self._key, self._level))

@@ -50,9 +50,7 @@ class Connection(ConnectionState, asyncio.Protocol):
 
     @classmethod
     async def open(cls, address: Address, deadline: float, tls: ssl.SSLContext | None) -> Self:
-        """Connects to the address before the deadline, in monotonic seconds, and returns the connection. Raises OSError if
-        that fails.
-        """
+        """Connects before the deadline, in monotonic seconds. Raises OSError."""
         loop = asyncio.get_running_loop()
         connection = cls(loop)
         try:
@@ -64,10 +62,8 @@ class Connection(ConnectionState, asyncio.Protocol):
         return connection
 
     async def exchange(self, payload: bytes, count: int, deadline: float, patience: float = 0.0) -> list[Any]:
-        """Sends the `count` requests in `payload`, and returns their replies.
-
-        Each reply that is no error puts the deadline off, so that at least `patience` seconds are left.
-        Raises OSError if the connection fails or the deadline passes, and HiredisError for an invalid reply.
+        """Sends the `count` requests in `payload`, and returns their replies. Each reply that is no error leaves at least
+        `patience` seconds until the deadline. Raises OSError, also at the deadline, and HiredisError for an invalid reply.
         """
         left = deadline - time.monotonic()
         if left <= 0:
@@ -96,9 +92,7 @@ class Connection(ConnectionState, asyncio.Protocol):
                 self._transport.abort()
 
     async def wait_closed(self) -> None:
-        """Waits until the socket of this closed connection is gone. Returns at once if another event loop opened the
-        connection.
-        """
+        """Waits until the socket of this closed connection is gone, unless another event loop has opened it."""
         if self._loop is asyncio.get_running_loop():
             await self._closed
 

@@ -38,18 +38,14 @@ class Connection(ConnectionState):
 
     @classmethod
     def open(cls, address: Address, deadline: float, tls: ssl.SSLContext | None) -> Self:
-        """Connects to the address before the deadline, in monotonic seconds, and returns the connection. Raises OSError if
-        that fails.
-        """
+        """Connects before the deadline, in monotonic seconds. Raises OSError."""
         opened = socket.create_connection(address, _left(deadline))
         opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return cls(opened if tls is None else tls.wrap_socket(opened, server_hostname=address[0]))
 
     def exchange(self, payload: bytes, count: int, deadline: float, patience: float = 0.0) -> list[Any]:
-        """Sends the `count` requests in `payload`, and returns their replies.
-
-        Each reply that is no error puts the deadline off, so that at least `patience` seconds are left.
-        Raises OSError if the connection fails or the deadline passes, and HiredisError for an invalid reply.
+        """Sends the `count` requests in `payload`, and returns their replies. Each reply that is no error leaves at least
+        `patience` seconds until the deadline. Raises OSError, also at the deadline, and HiredisError for an invalid reply.
         """
         self._socket.settimeout(_left(deadline))
         self._begin(count)
@@ -66,9 +62,7 @@ class Connection(ConnectionState):
         return data
 
     def reusable(self) -> bool:
-        """Returns whether this idle connection can serve another call: the node has neither closed it nor sent unexpected
-        bytes.
-        """
+        """Returns whether the node has neither closed this idle connection, nor sent unexpected bytes."""
         poll = select.poll()
         poll.register(self._socket, select.POLLIN)
         return not poll.poll(0)

@@ -376,9 +376,7 @@ class Client:
         return results_by_key(list(requests), outcomes)
 
     def _run[T](self, batch: Sequence[Command[T]], deadline: float, patience: float = 0.0) -> Exchange[T]:
-        """Sends the commands, to several nodes in turn if necessary, until each has an outcome. Returns the exchange that has
-        the outcomes. Each success puts the deadline `patience` seconds off.
-        """
+        """Asks nodes in turn until each command has an outcome. Each success puts the deadline `patience` seconds off."""
         exchange = Exchange(batch, self._routing, deadline, patience)
         while exchange.pending:
             pause = exchange.begin(time.monotonic())
@@ -391,9 +389,7 @@ class Client:
         return exchange
 
     def _attempt[T](self, exchange: Exchange[T]) -> None:
-        """Sends the pending commands to the node that the exchange has chosen, and tells the exchange the replies or the
-        error.
-        """
+        """Sends the pending commands to the node that the exchange has chosen, and tells it the replies or the error."""
         pool = self._current_pool()
         address = exchange.address
         deadline = exchange.attempt_deadline
@@ -427,10 +423,8 @@ class Client:
     def _queue[T](
         self, connection: Connection, queued: Sequence[Command[Any]], exchange: Exchange[T]
     ) -> hiredis.ReplyError | None:
-        """Sends MULTI and then the commands, and returns the first refusal, or None if all are queued.
-
-        The commands wait for the reply to MULTI, or they would run singly if it is refused. EXEC waits for theirs, so a node
-        that fails until then has applied nothing.
+        """Sends MULTI and the commands, and returns the first refusal, if any. The commands wait for the reply to MULTI, or they
+        would run singly if it is refused. EXEC waits for theirs, so a node that fails until then has applied nothing.
         """
         connection.in_multi = True
         replies = connection.exchange(redis_commands.MULTI, 1, exchange.connect_deadline)
@@ -460,10 +454,7 @@ class Client:
             connection.greeted = True
 
     def _learn_members(self, address: Address, connection: Connection, deadline: float) -> None:
-        """Asks the node for the addresses of all members if a refresh is due, and passes them to the routing.
-
-        With `spread_reads`, it also asks which members share a data centre.
-        """
+        """Asks the node for the members if a refresh is due, and with `spread_reads` also for their data centres."""
         if self._routing.wants_members(time.monotonic()):
             command = commands.members()
             (reply,) = connection.exchange(command.wire, 1, deadline)

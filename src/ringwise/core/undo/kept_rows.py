@@ -28,21 +28,15 @@ LINK_PATIENCE_MS = 2_000.0  # A node that has just started may not have dialled 
 
 
 class KeptSnapshot(Protocol):
-    """A verified snapshot of the buckets that one FLUSHDB, FLUSHALL or drop has emptied (storage/backups/old_copies.py).
-
-    A *section* is the rows of one bucket in one slot. The *table of contents* has a hash of each section.
-    """
+    """A verified snapshot of the buckets that one flush has emptied (storage/backups/old_copies.py)."""
 
     @property
     def contents(self) -> bytes:
         """Returns the encoded table of contents, for the sections of the emptied buckets and of the hints."""
 
     def read(self, sections: Sequence[bytes], start: bytes, bytes_max: int) -> tuple[RowBatch, bytes]:
-        """Returns about `bytes_max` of the rows of these sections from the storage key `start` on, and the `start` for the
-        next call.
-
-        The sections must ascend. The returned key is b"" after the last row. Call this method in a worker. It raises an
-        exception if the snapshot cannot be read.
+        """Returns about `bytes_max` of the rows of the ascending `sections`, from the storage key `start` on, and the next
+        `start`. That is b"" after the last row. Call it in a worker. It raises an exception if the snapshot is unreadable.
         """
 
 
@@ -55,13 +49,10 @@ class DonorFailed(Failure):
 
 
 class KeptRowSender:
-    """Sends other nodes the rows of a snapshot that this node has opened for `ringwise undo`.
-
-    The snapshot has the buckets that one *flush*, such as a FLUSHDB, has emptied.
-    """
+    """Sends other nodes the rows of a snapshot that this node has opened for `ringwise undo`."""
 
     def __init__(self, shared: SharedState, snapshot_of: Callable[[int], KeptSnapshot | None]) -> None:
-        """Keeps `snapshot_of`, which takes the number of a flush, and returns its snapshot, or None if that is not open."""
+        """`snapshot_of` takes the number of a flush, and returns its snapshot, or None if that is not open."""
         self._peers = shared.peers
         self._store = shared.store
         self._config = shared.config
@@ -87,11 +78,7 @@ class KeptRowSender:
 
 
 def fetch_contents(job: Job, donor: NodeId, flush: int) -> bytes:
-    """Fetches the table of contents of the snapshot that the node `donor` keeps of emptied buckets. Raises DonorFailed.
-
-    `flush` is the number of the FLUSHDB, FLUSHALL or drop that has emptied them. The table has a hash for each bucket and
-    slot.
-    """
+    """Fetches the table of contents of the donor's snapshot of the flush with this number. Raises DonorFailed."""
     pieces: list[bytes] = []
     offset = 0
     while piece := _ask(job, donor, GetKeptContents, KeptContents, flush, offset).piece:
@@ -101,11 +88,7 @@ def fetch_contents(job: Job, donor: NodeId, flush: int) -> bytes:
 
 
 def fetch_rows(job: Job, donor: NodeId, flush: int, sections: Sequence[bytes]) -> Iterator[RowBatch]:
-    """Fetches rows from the snapshot that the node `donor` keeps of emptied buckets, and yields them in batches.
-
-    `flush` is the number of the FLUSHDB, FLUSHALL or drop that has emptied the buckets. Each of the ascending `sections`
-    names the rows of one bucket in one slot. Raises DonorFailed.
-    """
+    """Yields the rows of the ascending `sections` from the donor's snapshot of a flush. Raises DonorFailed."""
     for at in range(0, len(sections), SECTIONS_AT_ONCE):
         asked = [*sections[at : at + SECTIONS_AT_ONCE]]
         start = asked[0]

@@ -100,11 +100,8 @@ class Progress(Struct):
 def share_out(
     slots: Iterable[int], topology: Topology, members: Collection[NodeId], keepers: Collection[NodeId]
 ) -> dict[NodeId, list[int]]:
-    """Divides the slots of an undo of FLUSHDB among the `members`, and returns each member's slots.
-
-    Any member can restore any slot. But an owner of the slot in `topology` is preferred, because it need not forward the
-    writes. Among the owners, one of the `keepers` is preferred. A keeper has its own snapshot of the deleted rows, and so
-    need not fetch these rows.
+    """Divides the slots among the `members`. Any member can restore any slot, but an owner need not forward the writes, so it is
+    preferred. An owner among the `keepers` is the best, because it has the rows in its own snapshot.
     """
     shares: dict[NodeId, list[int]] = {}
     for slot in slots:
@@ -115,9 +112,6 @@ def share_out(
 
 
 def verdict_of_both(first: int, second: int) -> int:
-    """Combines two `Verdict` outcomes into one, for a saved value that is merged into its key in several parts.
-
-    `first` is the outcome of the earlier parts, and `second` is that of the next part.
-    """
+    """Combines the `Verdict` on the earlier parts of a merged value, `first`, with that on its next part."""
     is_first_decisive = first in (Verdict.WRITTEN, Verdict.MERGED, Verdict.OTHER_TYPE)
     return first if is_first_decisive and second != Verdict.OTHER_TYPE else second

@@ -32,21 +32,15 @@ class NotFetched(Exception):
 
 
 class OldCopies(Protocol):
-    """Merges the snapshots that the cluster's members keep of a bucket that was emptied, as by FLUSHDB.
-
-    A *section* is the rows of one bucket in one slot. A snapshot's *table of contents* has a hash of each section. The caller
-    fetches the sections that this node lacks from other members, and adds their rows. Call all methods in a worker.
-    storage/backups/old_copies.py has the implementation.
+    """Merges the members' snapshots of a flushed bucket (storage/backups/old_copies.py). The caller fetches the sections that
+    this node lacks, and adds their rows. Call all methods in a worker.
     """
 
     def open(self, contents: Mapping[NodeId, bytes]) -> None:
         """Prepares the merge. `contents` has the table of contents of each other member's snapshot."""
 
     def lacking(self, slots: Sequence[int]) -> dict[NodeId, list[bytes]]:
-        """Returns the sections that have to be fetched before `records` can read these slots, by the member that has them.
-
-        `records` may still find that it needs further sections.
-        """
+        """Returns, by member, the sections to fetch before `records` can read these slots. That may still need more."""
 
     def add(self, donor: NodeId, batch: RowBatch) -> None:
         """Stores a batch of rows that were fetched from the snapshot of the member `donor`."""
@@ -55,9 +49,8 @@ class OldCopies(Protocol):
         """Notes that all rows of these sections were added."""
 
     def records(self, slots: Sequence[int]) -> Iterator[tuple[bytes, bytes]]:
-        """Yields each key that the emptied bucket had in these slots, with the merge of its records from all snapshots.
-
-        Raises NotFetched if a needed section was not added, and DonorFailed if a member's snapshot is damaged.
+        """Yields each key of these slots, with the merge of its records from all snapshots. Raises NotFetched if a needed section
+        was not added, and DonorFailed if a member's snapshot is damaged.
         """
 
     def forget(self) -> None:
@@ -67,21 +60,15 @@ class OldCopies(Protocol):
 
 
 class Restorer:
-    """Starts the jobs that carry out *orders*. An order asks this node to write back the keys that an emptied bucket had in
-    some slots.
-
-    Tombstone collection need not wait for these jobs (V8), because they store no old record.
-    """
+    """Starts a job for each order. Tombstone collection need not wait for it (V8), because it stores no old record."""
 
     def __init__(self, shared: SharedState, means: Means) -> None:
         self._shared = shared
         self._means = means
 
     def start(self, order: Order, copies: OldCopies, why_stop: Callable[[], str]) -> Progress:
-        """Starts a job for the order, and returns a `Progress` that the job updates until it sets `has_ended`.
-
-        The job reads the old keys from `copies`, and closes `copies` at its end. It ends early if `why_stop` returns a
-        reason.
+        """Starts a job that updates the returned `Progress`, and closes `copies` at its end. The job ends early if `why_stop`
+        returns a reason.
         """
         progress = Progress()
 
@@ -106,9 +93,7 @@ class Restorer:
 
 
 class _Work:
-    """Carries out one *order*: writes back the keys that an emptied bucket had in some slots. It runs on the fiber of a
-    background job.
-    """
+    """Carries out one order, on the fiber of its job."""
 
     def __init__(
         self, shared: SharedState, job: Job, order: Order, copies: OldCopies, check: Callable[[], None]

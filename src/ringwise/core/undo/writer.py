@@ -78,18 +78,10 @@ class _Replies(Collector):
 
 
 class KeyWriter:
-    """Writes the saved keys of an emptied bucket into a target bucket, for `ringwise undo`. It runs on the fiber of a
-    background job.
-
-    A *step* is one atomic update of a key at its present replicas. A *verdict* says whether a saved key was written, and if
-    not, why.
-    """
+    """Writes the saved keys of a flushed bucket into the target bucket of an order. It runs on the fiber of a job."""
 
     def __init__(self, shared: SharedState, means: Means, job: Job, order: Order, check: Callable[[], None]) -> None:
-        """Waits until this node knows the target bucket, `order.target`. Raises Stopped if the wait times out.
-
-        `check` is called between writes, and has to raise Stopped if the job is to end.
-        """
+        """Waits until this node knows the target bucket, or raises Stopped. `check` raises Stopped if the job is to end."""
         self._live = shared.buckets.live
         self._store = shared.store
         self._now = shared.now
@@ -106,10 +98,8 @@ class KeyWriter:
         self._bytes_max = self._config.collection_limit(self._bucket.has_pages)
 
     def write(self, records: Iterator[tuple[bytes, bytes]]) -> Tally:
-        """Writes back the value of each saved (key, record), and returns the counts of the outcomes.
-
-        It skips deleted, expired and temporary keys. A worker advances the iterator `records`. Raises Stopped, and whatever
-        the iterator raises.
+        """Writes back each saved (key, record), except deleted, expired and temporary keys, and counts the outcomes. A worker
+        advances `records`. Raises Stopped, and whatever `records` raises.
         """
         tally = Tally()
         while keys := self._compute(self._next_keys, records, self._now.wall_ms):
@@ -128,11 +118,7 @@ class KeyWriter:
     # -- in a worker
 
     def _next_keys(self, records: Iterator[tuple[bytes, bytes]], wall_ms: int) -> list[SavedKey]:
-        """Takes the next few keys from `records`, and prepares their writes. Returns an empty list when `records` is
-        exhausted.
-
-        It skips deleted, expired and temporary keys.
-        """
+        """Prepares the writes of the next few keys. Returns an empty list when `records` is exhausted."""
         keys = []
         size_bytes = 0
         for key, record in records:
@@ -144,11 +130,7 @@ class KeyWriter:
         return keys
 
     def _saved_key(self, key: bytes, record: bytes, wall_ms: int) -> SavedKey | None:
-        """Prepares the write of a saved key. Returns None if the key was deleted or has expired.
-
-        The result has a step if one step can write the key. Otherwise it has the record, or the reason why the key is
-        refused.
-        """
+        """Prepares the write of a saved key. Returns None if the key was deleted or has expired."""
         is_plain = record[FORM_AT] == PLAIN
         record = record if is_plain else indexed_if_large(state_of(record))
         shown = versions.visible_version(record, wall_ms)
@@ -191,11 +173,7 @@ class KeyWriter:
     # -- on the fiber
 
     def _run_all(self, steps: Sequence[tuple[bytes, Step]]) -> list[int | Failure]:
-        """Runs the step of each (key, step) pair, and returns the verdicts. It repeats the steps that fail for a passing
-        reason.
-
-        For a step that can never succeed, the result has the failure instead of a verdict.
-        """
+        """Runs the step of each key, and repeats it after a passing failure. Returns its verdict, or its lasting failure."""
         outcomes: dict[int, int | Failure] = {}
         deadline_ms = self._now.now_ms + PATIENCE_MS
         while waiting := [at for at in range(len(steps)) if at not in outcomes]:
@@ -223,11 +201,7 @@ class KeyWriter:
         return replies
 
     def _write_long(self, saved: SavedKey) -> int | Failure:
-        """Writes a saved key that is too large for one step. Returns its verdict, or the failure for which the key is left
-        out.
-
-        A key that exceeds a size limit of this node is left out at once.
-        """
+        """Writes a key that has no single step. Returns its verdict, or the failure for which the key is left out."""
         if saved.refusal:
             return Refused(saved.refusal)
         wall_ms = self._now.wall_ms
@@ -258,11 +232,7 @@ class KeyWriter:
         return verdict
 
     def _place(self, saved: SavedKey, shown: Sibling, wall_ms: int) -> Verdict:
-        """Writes a large saved collection to its key if the key is absent, or if the undo is to replace a different value.
-
-        It sends the collection to the replicas first, and then makes it the key's value in one step. Returns the verdict.
-        Raises a Failure.
-        """
+        """Writes a large collection if its key is absent, or has a different value that is to be replaced. Raises Failure."""
         bucket = self._bucket
         role = shown.content_type
         replaces = self._order.mode is Mode.REPLACE
@@ -289,10 +259,7 @@ class KeyWriter:
         return Verdict.WRITTEN
 
     def _is_lasting(self, failure: Failure) -> bool:
-        """Returns whether a write that has failed with `failure` would fail again, so that its key has to be left out.
-
-        Raises Stopped if the writes of all further keys would fail, too.
-        """
+        """Returns whether the write of this key would fail again. Raises Stopped if those of all further keys would, too."""
         self._check()
         if isinstance(failure, Stopped):
             raise failure

@@ -45,10 +45,8 @@ class Untracked(NamedTuple):
 
 
 class ChangeFeed:
-    """Collects the names of the keys that change in a Redis. A thread keeps reading them, so that they do not pile up in
-    Redis.
-
-    All methods raise TransferError, which ends the feed.
+    """Collects the names of changed keys. A thread keeps reading them, so that they do not pile up in Redis. All methods raise
+    TransferError, which ends the feed.
     """
 
     def __init__(self, router: RedisRouter) -> None:
@@ -80,10 +78,8 @@ class ChangeFeed:
         return keys
 
     def synchronize(self) -> Untracked:
-        """Fetches the names of all keys that have changed so far. Returns whether streams or libraries may have changed
-        unnamed since the last call.
-
-        Raises ChangesLost if the feed may have missed changes, such as after a failover or a flush.
+        """Fetches the names of all keys that have changed so far, and returns what may have changed unnamed since the last call.
+        Raises ChangesLost if the feed may have missed changes, as after a failover or a flush.
         """
         if self._primaries() != [server.address for server in self._servers]:
             raise ChangesLost("Redis has other primaries now")

@@ -105,11 +105,7 @@ class Follower:
         )
 
     def catch_up(self) -> None:
-        """Copies everything that was written to Redis before this call. It waits for a Redis that is not ready, however long
-        that takes.
-
-        If the feed of changes has broken, all keys are compared again.
-        """
+        """Copies all that was written to Redis before this call. It waits without a limit for a Redis that is not ready."""
         deadline_s = time.monotonic() + PATIENCE_S
         while True:
             try:
@@ -132,10 +128,7 @@ class Follower:
                 time.sleep(PAUSE_S)
 
     def finish(self) -> None:
-        """Catches up for the last time, and gives the importer the keys that are not equal, for its report.
-
-        A key that still changes in Redis after a quiet period counts as different.
-        """
+        """Catches up for the last time, and tells the importer the unequal keys. A key that still changes counts as different."""
         self.catch_up()
         time.sleep(max(0.0, self._changed_s + QUIET_S - time.monotonic()))
         self._is_last_round = True
@@ -198,9 +191,7 @@ class Follower:
             self._keys.enqueue(key for key, state in copied.items() if present.get(key) != state)
 
     def _copy(self, feed: ChangeFeed, keys: list[bytes]) -> None:
-        """Copies these changed keys in every database of Redis, because the feed does not tell in which database a key has
-        changed.
-        """
+        """Copies these keys in every database of Redis, because the feed does not tell in which one a key has changed."""
         self._open(self._source.survey())
         for bucket, target in self._targets.items():
             unknown = self._unknown(target, keys)
@@ -210,9 +201,7 @@ class Follower:
                 self._record(feed, target, outcomes)
 
     def _never_copied(self, target: BucketClient, keys: list[bytes]) -> list[Outcome]:
-        """Returns the outcomes of keys that Redis has deleted before they could be imported: only in the cluster if they
-        exist there, and otherwise equal.
-        """
+        """Returns the outcomes of keys that Redis has deleted before they could be imported."""
         possible = [key for key in keys if not self._cluster.limits.checked(Entry(key)).refusal]
         present = {entry.key for entry in target.read(possible) if entry.versions}
         return [
@@ -225,9 +214,8 @@ class Follower:
         return set(self._source.missing(target.label, [key for key in keys if self._journal.get(key) == ABSENT]))
 
     def _record(self, feed: ChangeFeed, target: BucketClient, outcomes: Iterable[Outcome]) -> None:
-        """Notes the outcomes of a copy in the table of keys, and queues a key again if a client's write overtook its copy.
-
-        It also moves the changed keys from the feed into the queue, because the feed keeps its keys in memory.
+        """Notes the outcomes of a copy, and queues a key again if a client's write has overtaken its copy. It also moves the
+        changed keys from the feed, which has them in memory, into the queue.
         """
         for entry, verdict, reason in outcomes:
             if verdict in (Verdict.COPIED, Verdict.OVERTAKEN):

@@ -19,10 +19,7 @@ CREATE INDEX findings ON verdicts (bucket, key, verdict, reason) WHERE verdict !
 
 
 class KeyTable:
-    """The queue of keys that a follower has to copy, and the verdict on each key that it has handled.
-
-    All methods raise sqlite3.Error. Other threads may read the counts.
-    """
+    """All methods raise sqlite3.Error. Other threads may read the counts."""
 
     def __init__(self) -> None:
         self._database = sqlite3.connect("")
@@ -45,9 +42,8 @@ class KeyTable:
         return [key for _, key in rows]
 
     def record(self, bucket: str, outcome: Outcome) -> None:
-        """Stores the verdict on a key in the place of any earlier one, and updates `counts`.
-
-        A key that was copied counts as equal, an overtaken one as different, and a key that neither side has is forgotten.
+        """Replaces the verdict on a key. A copied key counts as equal, and an overtaken one as different. A key that neither side
+        has is forgotten.
         """
         entry, verdict, reason = outcome
         if earlier := self.verdict(bucket, entry.key):
@@ -71,9 +67,7 @@ class KeyTable:
             yield bucket, Outcome(Entry(key), Verdict(verdict), reason)
 
     def stream_states(self, bucket: str) -> Iterator[dict[bytes, bytes]]:
-        """Yields the streams of a bucket in pages. A page maps each key to the `streams.state_digest` that the stream had
-        when it was copied.
-        """
+        """Yields the streams of a bucket in pages, each with the `streams.state_digest` that it had when it was copied."""
         query = (
             "SELECT key, stream_state FROM verdicts INDEXED BY streams WHERE bucket = ? AND stream_state IS NOT NULL"
         )
