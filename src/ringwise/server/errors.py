@@ -17,9 +17,7 @@ class CommandError(Refused):
 
 
 class FailedAfterWrite(Failure):
-    """A command has failed after a part of it was written. The message quotes the cause, but without its "nothing was …" and
-    "try again", which no longer hold.
-    """
+    """A command has failed after a part of it was written. The message leaves out the cause's "nothing was …" and "try again"."""
 
     code = UnknownOutcome.code
 
@@ -37,9 +35,7 @@ def wrong_arity(name: str) -> str:
 
 
 def printable(text: bytes, limit: int = 128) -> str:
-    """Returns bytes from a client as text that is safe in an error message or a log: cut to `limit` bytes, and with all but
-    printable ASCII escaped.
-    """
+    """Returns a client's bytes as text that is safe in an error or a log: cut, and with all but printable ASCII escaped."""
     cut = text[:limit].decode("ascii", "backslashreplace")
     escaped = "".join(c if c.isprintable() else f"\\x{ord(c):02x}" for c in cut)
     return escaped + ("…" if len(text) > limit else "")

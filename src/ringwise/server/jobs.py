@@ -39,10 +39,7 @@ class Undo(Protocol):
         """Begins an order, and returns its id. The order ends early if nobody asks for its progress. Raises Busy."""
 
     def progress(self, flush: int, order_id: str) -> Progress:
-        """Keeps a flush for longer, and returns the progress of an order. A node without an order is asked with the id "".
-
-        Raises Refused if the node does not know the id.
-        """
+        """Keeps a flush for longer, and returns the progress of an order, whose id may be "". An unknown id raises Refused."""
 
     def end(self, flush: int, *, is_finished: bool) -> None:
         """Stops the order on a flush, and closes its snapshot. If the undo `is_finished`, the flush may be erased again."""
@@ -61,15 +58,12 @@ class Jobs(Protocol):
         """Keeps the node from deleting any record until it has taken its snapshot for this backup (S8)."""
 
     def await_flush(self, done: Callable[[], None]) -> None:
-        """Calls `done` when no memtable flush is running and the rows of recent FLUSHDBs are gone (S13), or at the latest
-        after some seconds. A backup waits for this first, because its snapshot and the paused steps would otherwise wait for
-        the flush.
+        """Calls `done` when no memtable flush runs and the rows of recent FLUSHDBs are gone (S13), or after some seconds. The
+        snapshot and the paused steps of a backup would otherwise wait for that.
         """
 
     def pause_steps(self, backup: str, done: Callable[[], None]) -> None:
-        """Stops steps on groups of keys from beginning to write on this node, and calls `done` when none is writing any more.
-        Raises Refused if the backup's hold on records has ended.
-        """
+        """Lets no step on a group begin to write, and calls `done` when none is writing. Raises Refused if the hold has ended."""
 
     def resume_steps(self, backup: str) -> None:
         """Lets the steps that `pause_steps` has stopped for this backup go on. Raises Refused if they have already resumed."""
@@ -78,24 +72,18 @@ class Jobs(Protocol):
         """Calls `done` when the snapshot that was just begun takes no more writes. If steps are not paused, it need not wait."""
 
     def back_up(self, backup: str, directory: str) -> Job:
-        """Starts a job that saves a snapshot into the directory and verifies it. The snapshot counts as a backup only after
-        `end_backup`. Raises Refused if the backup's hold on records has ended. The job fails unless the steps are paused.
+        """Saves and verifies a snapshot, which counts as a backup only after `end_backup`. Raises Refused if the hold has ended.
+        The job fails unless the steps are paused.
         """
 
     def stage(self, backup: str) -> Job:
-        """Starts a job that takes and verifies a snapshot, which the node keeps only for a while, so that `read` can fetch
-        it. The job's result lists the snapshot's files.
-        """
+        """Takes and verifies a snapshot, and keeps it for a while for `read`. The job's result lists the snapshot's files."""
 
     def read(self, backup: str, name: str, offset: int, done: Callable[[bytes | Failure], None]) -> None:
-        """Reads a piece of the file `name` in a staged snapshot, and passes the bytes or a Failure to `done`. With an empty
-        name, it only makes the node keep the snapshot longer. Raises Refused if the node has no such snapshot or file.
-        """
+        """Passes a piece of a staged file to `done`, or raises Refused. An empty name only keeps the snapshot for longer."""
 
     def end_backup(self, backup: str, *, keep: bool) -> Job:
-        """Starts a job that makes the last snapshot count as a backup if `keep` is set, and otherwise removes it. Raises
-        Refused if that snapshot belongs to another backup.
-        """
+        """Makes the last snapshot count as a backup, or removes it. Raises Refused if it belongs to another backup."""
 
     def note_backup(self, began_ms: int, is_complete: bool, done: Callable[[Failure | None], None]) -> None:
         """Stores the time of a good backup in `last_backups`, also while a job runs."""
@@ -107,19 +95,13 @@ class Jobs(Protocol):
         """Starts a job that gives back the disk space of overwritten and removed records."""
 
     def flushes(self) -> bytes:
-        """Returns, as JSON, the notes on the FLUSHDBs and FLUSHALLs whose data this node keeps for an undo. Their topology
-        documents are left out (S13).
-        """
+        """Returns as JSON the notes on the flushes that this node keeps for an undo, without their topology documents (S13)."""
 
     def topology_before(self, epoch: int) -> bytes:
-        """Returns the encoded topology document from before a FLUSHDB or FLUSHALL whose data this node keeps. Raises Refused
-        if no such flush has this epoch.
-        """
+        """Returns the encoded document from before a kept flush. Raises Refused if no such flush has this epoch."""
 
     def stage_flush(self, backup: str, flush: int) -> Job:
-        """Starts a job that stages the snapshot with the rows that a FLUSHDB or FLUSHALL has removed, so that `read` can
-        fetch it. The job's result lists the snapshot's files.
-        """
+        """Stages the snapshot with the rows that a flush has removed, for `read`. The job's result lists the snapshot's files."""
 
     def open_flush(self, flush: int) -> Job:
         """Verifies the snapshot with the rows of a flush, and opens it for an undo. It stays while that undo is unfinished."""

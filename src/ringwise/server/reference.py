@@ -34,7 +34,6 @@ _WITHOUT_EFFECT = "asking", "client no-evict", "client no-touch", "client unpaus
 
 
 def reference() -> str:
-    """Returns the Markdown text of docs/reference/commands.md."""
     return "\n".join(_lines()) + "\n"
 
 
@@ -69,9 +68,7 @@ def _by_name() -> list[tuple[str, Command]]:
 
 
 def _names(names: list[str]) -> str:
-    """Formats command names as a Markdown list with commas. Several subcommands of one command stand in parentheses behind
-    its name.
-    """
+    """Formats command names as Markdown. Several subcommands of one command stand in parentheses behind its name."""
     inner: dict[str, list[str]] = {}
     for name in names:
         command, *rest = name.upper().split()
@@ -83,9 +80,7 @@ def _names(names: list[str]) -> str:
 
 
 def _refused(commands: dict[str, str]) -> Iterator[str]:
-    """Yields the lines of the section on refused commands, given the reason for each. Commands with the same reason share a
-    row of its table.
-    """
+    """Yields the section on refused commands, in which those with the same reason share a row."""
     yield "## Refused\n\nA node answers these commands with an error, which gives the reason in this table.\n"
     yield "| command | it is refused because it |\n| --- | --- |"
     alike: dict[str, list[str]] = {}

@@ -31,7 +31,6 @@ class FrameDamaged(Exception):
 
 
 def frame(body: bytes) -> bytes:
-    """Returns the frame for a body: its length, its checksum, and the body itself."""
     return _pack_header(len(body), xxh32_intdigest(body)) + body
 
 
@@ -69,10 +68,7 @@ class FrameReader[T]:
         self._missing = 0  # the bytes that the unfinished frame still lacks
 
     def feed(self, data: bytes) -> list[T]:
-        """Takes received bytes, and returns the messages that are now complete, in order.
-
-        Raises FrameDamaged if a frame is too long, fails its checksum or cannot be decoded.
-        """
+        """Returns the messages that are now complete, in order. Raises FrameDamaged."""
         # hot path
         if self._begun is not None:
             self._missing -= self._begun.write(data)

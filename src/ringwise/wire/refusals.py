@@ -58,10 +58,7 @@ def reason_in(reply: bytes) -> str | None:
 
 @lru_cache(maxsize=256)
 def _reason_in(start: bytes) -> str | None:
-    """Searches the start of an error reply for the words of all REASONS, and returns the key of the first match, or None.
-
-    Results are cached, because a search takes longer than a command, and a node in trouble gives the same error many times.
-    """
+    """The cache pays, because a search takes longer than a command, and a node in trouble gives the same error many times."""
     found = _ANY.search(start)
     return found.lastgroup if found else None
 

@@ -106,9 +106,7 @@ class Pieces:
 
     @staticmethod
     def of_strings(count: int, strings: Iterable[bytes | None], protocol: int) -> Pieces:
-        """Returns an array reply of `count` bulk strings, with a null for each None. The strings are encoded only as the
-        pieces are read.
-        """
+        """Returns an array of `count` bulk strings or nulls, which are encoded only as the pieces are read."""
         return Pieces(_array_pieces(count, strings, NULL[protocol]))
 
 
@@ -153,9 +151,7 @@ def integer(number: int) -> bytes:
 
 
 def push(parts: list[bytes], protocol: int) -> bytes:
-    """Returns a message for a subscriber, made of parts that are already encoded. It is a push in RESP3, and an array in
-    RESP2.
-    """
+    """Returns a message of encoded parts, which is a push in RESP3, and an array in RESP2."""
     return b"%b%d\r\n%b" % (b">" if protocol == 3 else b"*", len(parts), b"".join(parts))
 
 
@@ -186,9 +182,7 @@ def error(text: str) -> bytes:
 
 
 def encode(value: Value, protocol: int) -> bytes:
-    """Encodes a reply of any type in RESP2 or RESP3, as `protocol` says. `bulk` and `integer` are quicker for the most
-    frequent replies.
-    """
+    """Encodes a reply of any type. `bulk` and `integer` are quicker for the most frequent replies."""
     parts: list[bytes] = []
     _append(parts, value, protocol)
     return b"".join(parts)
@@ -246,10 +240,7 @@ def _bytes_of(element: str | bytes) -> bytes:
 
 
 def json_value(reply: object) -> object:
-    """Converts a reply into a value that JSON can hold. Bytes become text, or {"base64": …} if they are not UTF-8.
-
-    The Base64 text itself is made later, when `msgspec` encodes the value.
-    """
+    """Converts a reply for JSON. Bytes that are not UTF-8 become {"base64": …}, whose text `msgspec` makes later."""
     if isinstance(reply, bytes):
         try:
             return reply.decode()

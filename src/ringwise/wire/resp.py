@@ -84,19 +84,13 @@ DEFAULT_LIMITS = Limits()
 
 
 def limits_for(value_bytes_max: int) -> Limits:
-    """Returns request limits that let a value of `value_bytes_max` bytes pass.
-
-    They are never below the default limits, so they still hold when an upgrade has ended.
-    """
+    """Returns limits that let such a value pass. They are never below the defaults, so they hold after an upgrade, too."""
     bulk_bytes_max = max(DEFAULT_LIMITS.bulk_bytes_max, value_bytes_max + SLACK_BYTES)
     return Limits(bulk_bytes_max, request_bytes_max=max(DEFAULT_LIMITS.request_bytes_max, bulk_bytes_max))
 
 
 class RequestParser:
-    """`feed` gets bytes as they arrive, and returns the complete requests.
-
-    `error` describes invalid bytes behind the last request, and is "" without any. After an error, nothing is parsed.
-    """
+    """Turns bytes into requests. `error` describes invalid bytes behind the last request, after which nothing is parsed."""
 
     __slots__ = ("_bytes_max", "_idle", "_pure", "_reader", "error", "limits")
 
@@ -147,7 +141,6 @@ class RequestParser:
         return (len(data) <= self._bytes_max and _parse_uniform(data)) or self._parse_fast(data)
 
     def _finish_request(self, data: bytes) -> list[Request]:
-        """Continues the unfinished request with these bytes, and returns all requests that are now complete."""
         requests = self._parse_slowly(data, 1)
         if requests and not self._idle:
             self._idle = True
@@ -166,10 +159,7 @@ class RequestParser:
         return requests
 
     def _parse_fast(self, data: bytes) -> list[Request]:
-        """Parses `data`, which starts at the beginning of a request, with hiredis, and returns the complete requests.
-
-        Whatever hiredis cannot parse safely and exactly goes to the pure parser.
-        """
+        """Parses bytes that begin with a request by hiredis. What it cannot parse safely and exactly goes to the pure parser."""
         if (
             data.find(b"\r", 1, 8) < 0  # an inline command, or more than six digits in the first header
             or (data.find(b"*", 1) >= 0 and _HUGE_ARRAY(data, 1))
@@ -204,10 +194,7 @@ class RequestParser:
 
 
 def _parse_head(head: bytes) -> tuple[bytes, int]:
-    """Returns the name of a command and the length of its key, from the lines before the key, such as `*2 $3 GET $16`.
-
-    The length is -1 for any other bytes. Clients repeat few heads, so `_HEADS` remembers the right ones.
-    """
+    """Returns the command's name and the key's length from lines such as `*2 $3 GET $16`, or the length -1 for other bytes."""
     if len(head) > _HEAD_BYTES_MAX or len(lines := head.split(b"\r\n")) != 4:
         return b"", -1
     count, name_header, name, key_header = lines
@@ -222,11 +209,7 @@ def _parse_head(head: bytes) -> tuple[bytes, int]:
 
 
 def _parse_uniform(data: bytes) -> list[Request] | None:
-    """Returns the requests in `data` if all are complete and have the same number of short arguments, and None otherwise.
-
-    Pipelines often repeat a command. The bytes are split at CRLF, and the lengths are checked for one argument of all
-    requests at once.
-    """
+    """Parses a pipeline whose requests are complete and have the same number of short arguments, or returns None."""
     parts = data.split(b"\r\n", _LINES_MAX)
     width = _LINES.get(parts[0], 0)
     if not width or parts.pop() or len(parts) % width or parts[::width].count(parts[0]) * width != len(parts):
@@ -281,9 +264,7 @@ class PureParser:
         return not self._size and not self._missing and not self.error
 
     def take_rest(self) -> bytes:
-        """Returns the buffered bytes that are not parsed yet, and empties the buffer, so that another parser can continue
-        with them.
-        """
+        """Removes and returns the buffered bytes, so that another parser can continue with them."""
         rest = b"".join(self._chunks)
         self._chunks.clear()
         self._size = 0
@@ -291,10 +272,7 @@ class PureParser:
         return rest
 
     def feed(self, data: bytes, limit: int = -1) -> list[Request]:
-        """Takes received bytes, and returns the requests that are now complete: at most `limit`, or all if `limit` is -1.
-
-        Invalid bytes set `error`.
-        """
+        """Returns the requests that are now complete: at most `limit`, or all for -1. Invalid bytes set `error`."""
         if self.error or not data:
             return []
         if self._length >= _LONG_BYTES and self._size < self._length and not (data := self._add_to_long(data)):
@@ -334,11 +312,7 @@ class PureParser:
         return requests
 
     def _add_to_long(self, data: bytes) -> bytes:
-        """Appends received bytes to the long argument that is being read, and returns the bytes that follow the argument's
-        end.
-
-        A long argument grows with each read, so that it is never copied at once.
-        """
+        """Adds to a long argument, which grows so that it is never copied at once, and returns the bytes behind its end."""
         if self._long is None:
             self._long = BytesIO()
             self._long.write(self.take_rest())
@@ -368,11 +342,7 @@ class PureParser:
         return size
 
     def _parse_short_arguments(self, buffer: bytes, at: int) -> int:
-        """Parses many short arguments of the current request at once, by splitting at CRLF, and returns the number of bytes
-        used.
-
-        It stops before the request's last argument, and before any argument that is incomplete or contains CRLF.
-        """
+        """Parses many short arguments at once, but never the request's last one, and returns the number of bytes used."""
         limits = self._limits
         parts = buffer[at : at + min(len(_LENGTHS), limits.bulk_bytes_max)].split(b"\r\n", 2 * self._missing - 2)[:-1]
         are_whole = [*map(eq, map(_length_of, map(len, parts[1::2])), parts[::2]), False]
@@ -423,11 +393,7 @@ class PureParser:
         return size
 
     def _parse_header(self, buffer: bytes, at: int, low: int, high: int, problem: str) -> tuple[int, int]:
-        """Returns the number in the header at offset `at`, such as `$5`, and the header's size in bytes.
-
-        The size is 0 if the header is incomplete. It is also 0 unless the header has a number from `low` to `high`, and
-        `error` then names the `problem`.
-        """
+        """Returns the number in a header such as `$5`, and the header's size, which is 0 if it is incomplete or out of range."""
         end = buffer.find(b"\r", at, at + _HEADER_BYTES_MAX)
         if (end < 0 and len(buffer) - at < _HEADER_BYTES_MAX) or end == len(buffer) - 1:
             return 0, 0

@@ -28,9 +28,7 @@ _REMOVED = {"fast": "client", "read": "cluster", "keyspace": "sort sort_ro wait"
 
 
 def categories_of(name: str, flags: str, group: str) -> frozenset[str]:
-    """Returns the ACL categories of a command, without the "@". They follow from its flags and its group, with some
-    exceptions by name. `name` is `command` or `command|subcommand`.
-    """
+    """Returns the categories of `command` or `command|subcommand`, without the "@"."""
     words = flags.split()
     names = {name, name.partition("|")[0]}
     found = {_OF_GROUPS.get(group, group), *{"blocking", "fast"}.intersection(words)}

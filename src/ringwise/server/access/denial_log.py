@@ -32,9 +32,7 @@ class DenialLog:
     _next_id: int = 0
 
     def add(self, reason: str, context: str, subject: bytes, user: bytes, client: str, wall_ms: int) -> None:
-        """Records a denial as the newest entry. If an equal denial is among the recent entries, that entry is counted up and
-        moved to the front.
-        """
+        """Records a denial as the newest entry, or counts up an equal recent entry and moves that to the front."""
         self.by_reason[reason] += 1
         what = reason, context, subject[:NAME_BYTES_MAX], user[:NAME_BYTES_MAX]
         recent = (each for each in islice(self.entries, SAME_AMONG) if wall_ms - each.last_ms < SAME_WITHIN_MS)

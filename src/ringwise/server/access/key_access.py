@@ -30,9 +30,7 @@ _BY_NAME = {name: needs for needs, names in _NAMES.items() for name in names.spl
 
 
 def needs_of(name: str, only_reads: bool, line: Request) -> tuple[int, int]:
-    """Returns the access that a command line needs to its first key, and the access that it needs to its other keys. Each is
-    EITHER, READ, WRITE or BOTH.
-    """
+    """Returns the access that a line needs to its first key, and the access that it needs to its other keys."""
     if name == "set" and not {b"GET", b"IFEQ", b"IFNE"}.isdisjoint(map(bytes.upper, line[3:])):
         return BOTH, BOTH
     if name == "bitfield":

@@ -20,9 +20,7 @@ WRONG_PAUSE_MS = 100
 def log_in(
     node: Node, clients: Clients, user: bytes, password: bytes, address: str, done: Callable[[Rights | str], None]
 ) -> None:
-    """Checks a user's password, and calls `done` with the user's rights or with the text of the error reply. That call may
-    come now or in a later turn.
-    """
+    """Calls `done`, now or in a later turn, with the user's rights or with the text of the error reply."""
     document = node.topology.document
     passwords = clients.passwords
     rights = rights_of(document, user)

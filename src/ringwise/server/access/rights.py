@@ -67,9 +67,7 @@ class Denial(NamedTuple):
     position: int = 0  # of the subject among the line's keys or channels
 
     def text(self, user: bytes, names_all: bool = False) -> str:
-        """Returns the error message for this denial, in Redis's words. The message names a denied key or channel only with
-        `names_all`.
-        """
+        """Returns the error in Redis's words. It names a denied key or channel only with `names_all`."""
         name = printable(user)
         subject = printable(self.subject)
         if self.reason == COMMAND:
@@ -92,9 +90,7 @@ class _Selector:
         self.is_unlimited = self._commands == ["+@all"] and self.all_keys == BOTH and EVERYTHING in self._channels
 
     def runs(self, name: str, categories: frozenset[str], first_argument: bytes = b"") -> bool:
-        """Returns whether the selector allows a command. A rule such as +select|1 allows the command only with that first
-        argument.
-        """
+        """Returns whether the selector allows a command. A rule such as +select|1 also looks at its first argument."""
         verdict = self._verdicts.get((name, categories))
         if verdict is None:
             verdict = self._verdicts[name, categories] = self._last_rule({name}, categories)
@@ -111,11 +107,8 @@ class _Selector:
         return any(access & need == need and matches(key) for matches, access in self._keys)
 
     def subscribes(self, name: bytes, is_pattern: bool) -> bool:
-        """Returns whether the selector allows a subscription to a channel or a pattern.
-
-        A user who is confined to some buckets needs no rule for the announcements of the nodes. Such a user may also
-        subscribe to key events if it may read all keys, because the events name any key of their bucket. `Rights.hears` keeps
-        out the events of other buckets.
+        """Returns whether the selector allows a subscription. A confined user who may read all keys may also subscribe to key
+        events, and `Rights.hears` keeps out those of other buckets.
         """
         if self._is_confined:
             needs_no_rule = name in _ANNOUNCEMENTS or (self.all_keys & READ and bucket_of_events(name))
@@ -127,9 +120,7 @@ class _Selector:
         return any(matches(name) for matches in self._channels.values())
 
     def denial(self, name: str, categories: frozenset[str], command: Row, line: Request) -> Denial | None:
-        """Returns a denial for the first part of a command line that the selector forbids (the command, a key or a channel),
-        or None if it allows all of them.
-        """
+        """Returns a denial for the first command, key or channel of the line that the selector forbids, or None."""
         if "no_auth" not in command.flags and not self.runs(name, categories, b"".join(line[1:2])):
             return Denial(COMMAND, name.encode())
         if self.all_keys != BOTH and (keys := command.keys_of(line)):
@@ -169,15 +160,11 @@ class Rights:
         return self.buckets is None or label in self.buckets
 
     def uses_channel(self, name: bytes, is_pattern: bool) -> bool:
-        """Returns whether the user may subscribe to a channel or a pattern. A pattern may match the key events of other
-        buckets, which are left out at delivery.
-        """
+        """Returns whether the user may subscribe. If a pattern matches key events of other buckets, delivery leaves them out."""
         return (is_pattern or self.hears(name)) and any(each.subscribes(name, is_pattern) for each in self._selectors)
 
     def hears(self, channel: bytes) -> bool:
-        """Returns whether the user may receive messages on a channel, as far as buckets are concerned. That is False only for
-        the key events of a bucket that the user may not use.
-        """
+        """Returns False for the key events of a bucket that the user may not use, and True for any other channel."""
         label = bucket_of_events(channel) if self.is_confined else None
         return label is None or self.uses_bucket(label)
 
@@ -189,9 +176,7 @@ class Rights:
         )
 
     def denial(self, command: Row, line: Request, bucket: str) -> Denial | None:
-        """Returns the reason why the user may not run a command line while `bucket` is selected, or None if the line is
-        allowed. `command` is the command that really runs: the subcommand, or the command inside RW.AT.
-        """
+        """Returns why the user may not run a line while `bucket` is selected, or None. `command` is the innermost command."""
         if self.is_unlimited:
             return None
         name, categories = _as_judged(command, line)
@@ -218,9 +203,7 @@ class Rights:
 
 
 def _as_judged(command: Row, line: Request) -> tuple[str, frozenset[str]]:
-    """Returns the name and the categories under which a command line is checked against the rules. Some of Ringwise's own
-    commands belong to @admin only if their arguments ask for a change.
-    """
+    """Returns the name and categories by which a line is judged. Some RW commands are @admin only if they ask for a change."""
     name = command.full_name
     categories = command.categories
     if command.is_family and len(line) > 1:  # HELP, or a subcommand that is not served
@@ -239,9 +222,7 @@ def _channels_in(name: str, line: Request) -> Request:
 
 
 def buckets_named_in(name: str, line: Request) -> list[str]:
-    """Returns the labels of the buckets that the arguments of SELECT, MOVE, COPY or RW.BUCKET SHOW name. Any other command
-    gives an empty list.
-    """
+    """Returns the labels of the buckets that SELECT, MOVE, COPY or RW.BUCKET SHOW names."""
     if name == "copy":
         named = [label for option, label in pairwise(line[3:]) if option.upper() == b"DB"]
     elif name == "move" or (name == "rw.bucket" and line[1].upper() == b"SHOW"):
@@ -257,9 +238,7 @@ OF_NOBODY = Rights(User(b"", (b"resetdbs",)))
 
 
 def rights_of(document: Document | None, name: bytes) -> Rights | None:
-    """Returns the rights of a user in the topology document, or None if there is no such user. The default user may do
-    everything until it gets rules.
-    """
+    """Returns a user's rights, or None for an unknown user. The default user may do everything until it gets rules."""
     user = document.users_by_name.get(name) if document is not None else None
     user = user or (_UNLIMITED if name == DEFAULT_USER else None)
     return None if user is None else _rights_of_user(user)

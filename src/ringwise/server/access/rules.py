@@ -47,9 +47,7 @@ def redacted(rule: bytes) -> bytes:
 
 
 def is_rule(word: bytes) -> bool:
-    """Returns whether an argument of ACL SETUSER looks like a rule. Any other may be a password whose ">" is missing, or
-    stands apart.
-    """
+    """Returns whether an argument of ACL SETUSER looks like a rule. Any other may be a password that lacks its ">"."""
     return not word or bool(_WITH_SIGN.match(word)) or word.lower().rstrip(b")") in _WORDS
 
 
@@ -62,9 +60,7 @@ class Selector:
     commands: list[str] = field(default_factory=lambda: ["-@all"])  # the last one that applies counts
 
     def apply(self, rule: bytes, check_name: CheckName) -> None:
-        """Changes the selector by one rule on keys, channels or commands. Raises ValueError if the rule is invalid or exceeds
-        a limit.
-        """
+        """Applies one rule on keys, channels or commands. Raises ValueError if it is invalid or exceeds a limit."""
         rule = _ALIASES.get(rule.lower(), rule)
         if rule.lower() == b"resetkeys":
             self.keys = {}
@@ -205,9 +201,7 @@ class Account:
 
 
 def _with_whole_selectors(words: Iterable[bytes]) -> Iterator[bytes]:
-    """Yields the rules in a list of words, and joins the words of each selector in parentheses into one rule. Raises Refused
-    if a parenthesis is not closed.
-    """
+    """Yields the rules, with the words of each selector joined into one. Raises Refused if a parenthesis is not closed."""
     selector = b""
     for word in words:
         if selector or word.startswith(b"("):

@@ -23,9 +23,7 @@ class Table(Protocol):
 
 
 def screen(client: Client, table: Table, line: Request) -> None:
-    """Checks the rights and the quota for a command that runs now, and has its keys tracked if the client caches. Raises a
-    Failure if the command is refused. A refused EXEC also discards its transaction.
-    """
+    """Screens a command that runs now, and raises a Failure if it is refused. A refused EXEC also discards its transaction."""
     try:
         check(client, table, line, client.node, TOP_LEVEL)
     except Failure as failure:
@@ -45,9 +43,7 @@ def screen(client: Client, table: Table, line: Request) -> None:
 
 
 def passes(client: Client, command: Row, line: Request) -> bool:
-    """Returns whether an update of the selected bucket may skip `screen`: the user may run it, the bucket has room, and
-    client-side caching has nothing to track.
-    """
+    """Returns whether an update of the selected bucket may skip `screen`."""
     # hot path
     tracker = client.tracker
     bucket = client.node.bucket
@@ -61,10 +57,7 @@ def passes(client: Client, command: Row, line: Request) -> bool:
 
 
 def screen_transaction(client: Client, table: Table, lines: Sequence[Request]) -> None:
-    """Checks the rights and the quotas for all queued commands at EXEC, and has their keys tracked if the client caches. The
-    check is repeated here, because rights and quotas may have changed since the commands were queued. Raises an EXECABORT
-    failure if one command is refused.
-    """
+    """Screens the queued commands at EXEC, because rights and quotas may have changed. Raises EXECABORT if one is refused."""
     node = client.node
     commands = []
     for line in lines:
@@ -90,10 +83,7 @@ def discarded(failure: Failure) -> Failure:
 
 
 def check(client: Client, table: Table, line: Request, node: Node, context: str) -> None:
-    """Checks that the client's user may run a command line, and that the bucket has room for it. `node` is the view of the
-    bucket in which the line would run. A denial is added to ACL LOG under `context`, and raises NotAllowed. A full bucket
-    raises OverQuota or DisksFull.
-    """
+    """Raises NotAllowed, OverQuota or DisksFull unless the line may run in the bucket of `node`. ACL LOG gets a denial."""
     # hot path
     command, line = table.innermost(line)
     if command is None or not command.accepts(len(line)):  # the line fails later, with its own error
@@ -122,9 +112,7 @@ def check_room(command: Row, line: Request, node: Node) -> None:
 
 
 def require(rights: Rights, table: Table, line: Request, node: Node) -> None:
-    """Checks the rights and the quota for an HTTP request, given the Redis command line that does the same. Raises
-    NotAllowed, OverQuota or DisksFull.
-    """
+    """Does as `check` for an HTTP request, given the Redis command line that does the same."""
     command, line = table.innermost(line)
     assert command is not None, "the line is one of this program"
     if (denial := rights.denial(command, line, node.bucket.label)) is not None:

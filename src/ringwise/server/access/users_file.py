@@ -36,9 +36,7 @@ def _unquoted(word: bytes) -> bytes:
 
 
 def checked_name(name: bytes) -> bytes:
-    """Returns the name of a user unchanged. Raises Refused if it is empty or too long, has white space or control characters,
-    or looks like a password rule.
-    """
+    """Returns the name of a user, or raises Refused if no user may have it."""
     if re.search(rb"[\s\0]", name):
         raise Refused("Usernames can't contain spaces or null characters")
     if not 0 < len(name) <= NAME_BYTES_MAX or re.search(rb"[\x01-\x1f\x7f]", name):
@@ -49,9 +47,7 @@ def checked_name(name: bytes) -> bytes:
 
 
 def accounts_in(text: bytes, check_name: CheckName) -> dict[bytes, Account]:
-    """Parses a file of users, and returns their accounts by name. Raises Refused if the file has no user, or has bad lines,
-    whose numbers the message then gives.
-    """
+    """Returns the accounts in a file by name. Raises Refused if it has no user, or bad lines, whose numbers it gives."""
     accounts: dict[bytes, Account] = {}
     problems = []
     for number, words in enumerate(map(bytes.split, text.splitlines()), 1):

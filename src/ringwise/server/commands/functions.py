@@ -29,9 +29,7 @@ _FIRST_LINE = re.compile(rb"#!(?i:lua) +(?i:name)=(\w+)[ \r]*\n")
 
 @planned
 def load(call: Call, _name: bytes, *words: bytes) -> Value:
-    """Runs FUNCTION LOAD [REPLACE] code, which stores a library in the topology document, and returns the library's name. It
-    is refused if another library has one of its functions, or if the library exists and REPLACE is missing.
-    """
+    """Stores a library, and returns its name. It is refused if another library has one of its functions."""
     *options, code = words
     if [each.upper() for each in options] not in ([], [b"REPLACE"]):
         raise CommandError(f"ERR Unknown option given: {printable(options[0])}")
@@ -76,9 +74,7 @@ def delete(call: Call, _name: bytes, library: bytes) -> Value:
 
 
 def _asks_every_primary(call: Call) -> bool:
-    """Returns whether the client may be in cluster mode, in which it sends FUNCTION LOAD and DELETE to every primary. All
-    nodes but the first then find the change already made, which must not be an error.
-    """
+    """Returns whether the client may be in cluster mode. All primaries but the first then find its change already made."""
     client = call.client
     node = call.node
     if client.profile.on_cluster_port:
@@ -96,9 +92,7 @@ def flush(call: Call, _name: bytes, *words: bytes) -> Value:
 
 
 def _change(call: Call, change: Callable[[list[Library]], list[Library]], reply: Value) -> Value:
-    """Changes the function libraries in the topology document, waits until the members have agreed, and returns `reply`. The
-    agreement may be tried several times, so a change that has already taken effect is not applied again.
-    """
+    """Has the members agree on a change of the libraries, and returns `reply`."""
     made: list[list[Library]] = []
 
     def following(document: Document) -> Document | None:

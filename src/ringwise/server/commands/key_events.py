@@ -39,16 +39,12 @@ def _set(line: Request) -> Changes:
 
 
 def _zadd(line: Request) -> Changes:
-    """Returns the change that a ZADD line makes to its key: "zincr" with the option INCR, and otherwise "zadd". INCR takes
-    only one score and one member, so a long line cannot have it.
-    """
+    """INCR takes only one score and one member, so a long line cannot have it."""
     return [(line[1], "zincr" if len(line) < 12 and _has(b"INCR", line[2:-2]) else "zadd")]
 
 
 def _by_time(width: int, with_time: str, without: str) -> Declaration:
-    """Returns the function that finds the change of an HGETEX or HSETEX line. Its kind is `with_time` if the line sets an
-    expiry, and otherwise `without`. `width` is the number of words for each field.
-    """
+    """Declares HGETEX or HSETEX, with `width` words for each field. The kind depends on whether the line sets an expiry."""
 
     def changes(line: Request) -> Changes:
         at = fields_at(line)
@@ -152,9 +148,7 @@ def _changes_of(line: Request) -> Changes:
 
 
 def announce(announcement: Announcement, view: View, run: Callable[[], bytes]) -> bytes:
-    """Calls `run`, which runs the view's command within a step, and returns its encoded reply. The key events of the command
-    are found by comparing its keys before and after, and are added to the announcement.
-    """
+    """Runs the view's command by calling `run`, and announces the events that its keys show before and after."""
     line = view.arguments
     wall_ms = view.wall_ms
     changes = [(key, KINDS[kind]) for key, kind in _changes_of(line) if can_be(view, key)]
@@ -179,16 +173,12 @@ def announce(announcement: Announcement, view: View, run: Callable[[], bytes]) -
 
 
 def kinds_of_changes(line: Request) -> dict[bytes, str]:
-    """Returns the kind of change that a command line makes to each of its keys. If it makes several to one key, the first
-    counts.
-    """
+    """Returns the first kind of change that a command line makes to each of its keys."""
     return dict(reversed([*_changes_of(line)]))
 
 
 def announce_operation[T](announcement: Announcement, view: View, key: bytes, name: str, run: Callable[[], T]) -> T:
-    """Calls `run`, which applies one operation to a key, adds the resulting key events to the announcement, and returns the
-    operation's result. It serves commands on several groups of keys (R17). `name` is the kind of change.
-    """
+    """Does as `announce` for one operation of a command on several groups (R17). `name` is the kind of change."""
     kind = KINDS[name]
     record = view.peek(key)
     if (before := kind.look(record, view.wall_ms)) is None:
@@ -203,18 +193,15 @@ def announce_operation[T](announcement: Announcement, view: View, key: bytes, na
 
 
 def labelled(step: Step, view: View, key: bytes, is_elsewhere: bool) -> Step:
-    """Returns a step of a plan, labelled with the kind of change that the plan's command makes to the key, so that the owner
-    can send key events. Without such a change, the step is returned as it is. `is_elsewhere` says that the key is in another
-    bucket, as the target of MOVE is.
+    """Labels a step of a plan with the kind of its change, if any, so that the owner can send key events. `is_elsewhere` says
+    that the key is in another bucket, as the target of MOVE is.
     """
     kinds = [kind for each, kind in _changes_of(view.arguments) if each == key]
     return LabelledStep(step.name, step.arguments(), kinds[-is_elsewhere]) if kinds else step
 
 
 def announce_misses(announcement: Announcement, view: View, table: CommandTable) -> None:
-    """Adds a "keymiss" event for each absent key of the view's command, which runs within a step. It does nothing for a
-    command that may write, or for a script.
-    """
+    """Announces "keymiss" for each absent key of the view's command, if that is a read and no script."""
     command, line = table.innermost(view.arguments)
     for key in command.keys_of(line) if command is not None and command.only_reads and not command.is_script else ():
         if view.visible(key) is None:

@@ -33,9 +33,7 @@ def subscribe(call: Call, kind: bytes = CHANNEL) -> None:
 
 
 def unsubscribe(call: Call, kind: bytes = CHANNEL) -> None:
-    """Ends the client's subscriptions to the named channels or patterns, and confirms each. Without names, it ends all
-    subscriptions of this kind.
-    """
+    """Without names, this ends all subscriptions of the kind."""
     client = call.client
     command = call.arguments[0].lower()
     replies = []
@@ -56,9 +54,7 @@ def _confirm(call: Call, replies: list[bytes]) -> None:
 
 
 def publish(call: Call) -> None:
-    """Runs PUBLISH or SPUBLISH, and answers with the number of receivers. While delivery is congested, the reply and the
-    later commands of the connection wait.
-    """
+    """While delivery is congested, the reply and the later commands of the connection wait."""
     channel, message, sharded = checked(call.node.config, call.arguments)
     _check_member(call)
     broker = call.node.pubsub
@@ -71,9 +67,7 @@ def publish(call: Call) -> None:
 
 
 def checked(config: NodeConfig, arguments: Request) -> tuple[bytes, bytes, bool]:
-    """Checks a PUBLISH or SPUBLISH line, and returns its channel, its message, and whether it is SPUBLISH. Raises a Failure
-    if the channel or the message is too long.
-    """
+    """Returns the channel and the message of a line, and whether it is SPUBLISH. Raises a Failure if either is too long."""
     command, channel, message = arguments
     if len(message) > config.value_bytes_max:
         raise ValueTooLong(len(message), config.value_bytes_max)
@@ -81,9 +75,7 @@ def checked(config: NodeConfig, arguments: Request) -> tuple[bytes, bytes, bool]
 
 
 def _checked_name(config: NodeConfig, name: bytes, kind: bytes) -> bytes:
-    """Returns the name of a channel or a pattern unchanged, and raises OverLimit if it is too long. A channel may be longer
-    than a pattern, so that a channel of key events has room for any key behind its prefix.
-    """
+    """A channel may be longer than a pattern, so that a channel of key events has room for any key behind its prefix."""
     noun, limit = (
         ("pattern", PATTERN_BYTES_MAX) if kind == PATTERN else ("channel", PATTERN_BYTES_MAX + config.key_bytes_max)
     )
@@ -128,7 +120,5 @@ def _in_use(call: Call, kind: bytes) -> Iterator[bytes]:
 
 
 def _count(call: Call, counts: Mapping[NodeId, int]) -> int:
-    """Returns the number of subscribers in the cluster, given their number on each node. On the cluster port only this node's
-    subscribers count, as in Redis Cluster, whose clients add up the replies.
-    """
+    """Counts the subscribers of the cluster, or on the cluster port those of this node, whose clients add up the replies."""
     return counts.get(call.node.id, 0) if call.client.profile.on_cluster_port else call.node.pubsub.total(counts)

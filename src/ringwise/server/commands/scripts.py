@@ -38,11 +38,8 @@ def run_script(
     is_read_only: bool,
     function: bytes | None = None,
 ) -> Value:
-    """Runs a Lua script within a step, and returns its encoded reply. With `function`, the text is a library, and that
-    function of it runs.
-
-    The first `key_count` arguments are KEYS. `flags` are those that the script declares, such as no-writes, or None if it has
-    no `#!` line. Raises OverLimit if the script is stopped at a limit.
+    """Runs a script, or with `function` that function of a library, and returns its encoded reply. `flags` is None without a `#!`
+    line. Raises OverLimit if the script is stopped at a limit.
     """
     # hot path
     if not 0 <= key_count <= len(arguments):
@@ -80,9 +77,7 @@ def run_script(
 
 
 def _noted(client: Client, line: Request) -> Request:
-    """Checks and compiles the script of an EVAL line if this node does not know it yet, and keeps it for EVALSHA. Returns the
-    line unchanged. Raises a Failure if the script is invalid or too long.
-    """
+    """Compiles the script of an EVAL line, and keeps it for EVALSHA. Raises a Failure if it is invalid or too long."""
     if client.node.scripts.get(digest_of(line[1])) is None:
         _check(client, line[1])
         _compile(client.node, line[1])
@@ -91,9 +86,7 @@ def _noted(client: Client, line: Request) -> Request:
 
 
 def _with_text(node: Node, line: Request) -> Request:
-    """Returns an EVALSHA line with the script's text in place of its digest, for the node that will run it. Raises
-    CommandError (NOSCRIPT) if this node does not know the digest.
-    """
+    """Returns an EVALSHA line with the text in place of the digest, or raises NOSCRIPT."""
     text = node.scripts.get(line[1].lower())
     if text is None:
         raise CommandError(NO_SCRIPT)
@@ -130,9 +123,8 @@ def _fcall(view: GroupView, code: bytes, key_count: int, *rest: bytes, read_only
 
 
 def _with_code(node: Node, line: Request) -> Request:
-    """Returns an FCALL line with the code of the function's library in place of its name, and with the name and the flags
-    appended. The letter case of the name matters only between functions that differ in nothing else. Raises CommandError if
-    the function is not found.
+    """Returns an FCALL line with the library's code in place of the name, and with the name and the flags appended. The letter
+    case of the name matters only between functions that differ in nothing else.
     """
     found = []
     wanted = line[1].lower()

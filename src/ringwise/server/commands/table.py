@@ -83,18 +83,14 @@ HANDSHAKE = "noscript loading stale fast no_auth"
 
 
 def _row(name: str, arity: int, flags: str, keys: Positions, handler: Handler, summary: str, **more: Any) -> Command:
-    """Returns one entry of the command table, with audit logging if the command needs it. Its group is the one that Redis has
-    for it. A command that uses all keys, or may block, waits for the earlier commands of its connection.
-    """
+    """Returns a row. A command that uses all keys, or may block, waits for the earlier commands of its connection."""
     more = {"group": GROUPS.get(name, "ringwise"), "barrier": "all_keys" in more or "blocking" in flags, **more}
     command = audited(Command(name, arity, flags, keys, handler, summary=summary, **more))
     return cluster.unless_hidden(command) if name == "cluster" else command
 
 
 def _family(name: str, flags: str, rows: Sequence[Command], summary: str, alone: Handler | None = None) -> Command:
-    """Returns the table entry of a command with subcommands, whose handler picks one of `rows`. `alone` handles a line that
-    names no subcommand; without it, such a line is an error.
-    """
+    """Returns the row of a command with subcommands. `alone` handles a line that names none, which is otherwise an error."""
     rows = tuple(dataclasses.replace(each, group=GROUPS.get(name, "ringwise"), parent=name) for each in rows)
     dispatch = with_subcommands(name, rows)
     handler = dispatch if alone is None else lambda call: (dispatch if call.arguments[1:] else alone)(call)
@@ -271,9 +267,7 @@ def _inner_keys(arguments: list[bytes]) -> list[bytes]:
 
 
 def _counted_keys(at: int, arguments: list[bytes], stores: bool = False) -> list[bytes]:
-    """Returns the keys of a command line that gives their number at index `at`, followed by the keys. With `stores`, the
-    destination at index 1 comes first. An invalid number yields no further keys.
-    """
+    """Returns the keys behind their number at index `at`. With `stores`, the destination at index 1 comes first."""
     count = int(arguments[at]) if len(arguments) > at and arguments[at].isdigit() and len(arguments[at]) < 20 else 0
     keys = arguments[at + 1 : at + 1 + count] if at + count < len(arguments) else []  # else the command is refused
     return arguments[1 : 1 + stores] + keys

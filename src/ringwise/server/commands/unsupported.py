@@ -57,9 +57,7 @@ def unknown_subcommand(name: str, subcommand: bytes) -> str:
 
 
 def unknown_command(arguments: Request) -> str:
-    """Returns the error text for a command that is not served. It gives the reason if Redis has the command, and otherwise
-    uses Redis's words for an unknown command.
-    """
+    """Returns the error text for a command that is not served, with the reason if Redis has the command."""
     name = arguments[0][:128].decode("utf-8", "backslashreplace")
     known = name.lower()
     if known in NEVER:

@@ -27,9 +27,7 @@ NOT_ADMIN = "NOPERM this needs the admin password: log in with it, or give its f
 
 
 def needs_admin(name: str, arguments: Sequence[bytes]) -> bool:
-    """Returns whether this use of a command needs the admin password. `name` must be a key of `GUARDED`, and `arguments` is
-    the whole command line.
-    """
+    """Returns whether this line needs the admin password. `name` must be a key of `GUARDED`."""
     if b"".join(arguments[1:2]).upper() in GUARDED[name]:
         return False
     return name != "config" or any(setting.lower() in _SETTINGS for setting in arguments[2::2])

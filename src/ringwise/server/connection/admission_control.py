@@ -66,7 +66,7 @@ class Work(Protocol):
 
 
 class Applicant(Protocol):
-    """Is a connection or an HTTP request that needs a permit before its commands run."""
+    """A connection or an HTTP request that needs a permit before its commands run."""
 
     @property
     def patience(self) -> Patience: ...
@@ -75,9 +75,7 @@ class Applicant(Protocol):
         """Returns the kind of command and the key of the request that the applicant runs, or is about to run."""
 
     def admit(self) -> None:
-        """Tells the applicant that it has got the permit for which it has waited. The applicant must begin its work in a
-        later turn of the event loop.
-        """
+        """Tells the waiting applicant that it has its permit. It must begin its work in a later turn."""
 
     def drop(self) -> None:
         """Tells the waiting applicant that it gets no permit, because its client has left."""
@@ -94,11 +92,11 @@ class _Waiting(NamedTuple):
 
 
 class AdmissionControl:
-    """Limits the requests that run at once on a node, by giving permits to *applicants*: connections and HTTP requests.
+    """The permits of one node. An applicant that has a permit is a *holder*. Under load, the permits are counted by kind of
+    command and by key (`is_counting`).
 
-    An applicant that has a permit is a *holder*. Under load, the permits are counted by kind of command and by key
-    (`is_counting`). While fewer than `uncounted_max` permits are taken, any request would pass. An applicant may then call
-    `begin` without `enter`, and later `leave_uncounted` unless the node is counting by then.
+    While fewer than `uncounted_max` permits are taken, any request would pass. An applicant may then call `begin` without
+    `enter`, and later `leave_uncounted` unless the node is counting by then.
     """
 
     __slots__ = (
@@ -157,9 +155,7 @@ class AdmissionControl:
         node.peers.timers.add(self._watch_clients)
 
     def enter(self, applicant: Applicant) -> bool:
-        """Gives the applicant a permit if there is room, and returns True. Otherwise queues the applicant and returns False;
-        its `admit` or `drop` is called later.
-        """
+        """Gives the applicant a permit and returns True, or queues it for a later `admit` or `drop` and returns False."""
         if len(self.holders) < self.uncounted_max:
             self.holders[applicant] = _Admitted(self._now.now_ms)
             return True
@@ -177,9 +173,7 @@ class AdmissionControl:
         return False
 
     def leave_uncounted(self, applicant: Applicant) -> None:
-        """Takes back the applicant's permit, if it has one. This is a quick form of `leave`, valid only while `is_counting`
-        is False.
-        """
+        """Does as `leave`, but is quicker, and valid only while `is_counting` is False."""
         # hot path
         try:  # noqa: SIM105 - faster than `pop` or `suppress`
             del self.holders[applicant]
@@ -187,9 +181,7 @@ class AdmissionControl:
             pass
 
     def leave(self, applicant: Applicant) -> None:
-        """Takes back the applicant's permit, if it has one. While permits are counted, it also records whether the work has
-        ended in time, and admits waiting applicants.
-        """
+        """Takes back the applicant's permit, if it has one, and admits waiting applicants."""
         was_lent = self._lent_until_ms.pop(applicant, None) is not None
         if (work := self.holders.pop(applicant, None)) is not None and self.is_counting:
             kind, key = self._labels.pop(applicant)
@@ -202,17 +194,13 @@ class AdmissionControl:
             self._admit_waiting()
 
     def lend(self, applicant: Applicant) -> None:
-        """Turns the applicant's permit, if it has one, into a loan, which is taken back after `LOAN_TIMEOUTS` request
-        timeouts. This is for a holder that may never call `leave`.
-        """
+        """Takes the permit back after `LOAN_TIMEOUTS` request timeouts. This is for a holder that may never call `leave`."""
         if applicant in self.holders:
             self._lent_until_ms.setdefault(applicant, self._now.now_ms + LOAN_TIMEOUTS * self._timeout_ms)
             self._adjust_later()
 
     def end_loan(self, applicant: Applicant) -> bool:
-        """Cancels the time limit that `lend` has put on the applicant's permit, and returns whether there was one. The
-        applicant keeps the permit until it calls `leave`.
-        """
+        """Cancels the time limit that `lend` has set, and returns whether there was one."""
         return self._lent_until_ms.pop(applicant, None) is not None
 
     @property
@@ -220,27 +208,19 @@ class AdmissionControl:
         return self._node.store.budget.load > BUSY_LOAD
 
     def note_hang_up(self, applicant: Applicant) -> None:
-        """Notes that the client of a waiting applicant has closed its connection, so that the applicant may be dropped later.
-        Does nothing if the applicant is not waiting.
-        """
+        """Notes that the client of a waiting applicant has closed its connection, so that it may be dropped later."""
         if applicant in self.waiting:
             self._abandoned[applicant] = None
             self._prefer_newest_after(applicant)
 
     def withdraw(self, applicant: Applicant) -> None:
-        """Removes an applicant that can no longer run from the queue, and counts it as dropped. Does nothing if the applicant
-        is not waiting.
-        """
+        """Removes a waiting applicant that can no longer run, and counts it as dropped."""
         if applicant in self.waiting:
             self._dequeue(applicant)
             self._count_drop()
 
     def _watch_clients(self) -> float:
-        """Lets each running or waiting request check whether its client is still waiting for the reply, and returns the time
-        of the next check.
-
-        This timer runs all the time, so that no request has to set a timer of its own.
-        """
+        """Lets each request check whether its client still waits. This timer always runs, so that no request needs its own."""
         for holder, work in self.holders.items():
             holder.patience.watch(work.began_ms)
         for applicant, waiting in reversed(self.waiting.items()):
@@ -251,9 +231,7 @@ class AdmissionControl:
         return self._now.now_ms + WAITING_MS
 
     def _has_room(self, kind: str, key: bytes | None = None) -> bool:
-        """Returns whether a request of this kind on this key may get a permit now. If `key` is None, the answer is for a key
-        that no holder uses.
-        """
+        """Returns whether such a request may get a permit now. None stands for a key that no holder uses."""
         of_kind = self._of_kind.get(kind, 0)
         on_key = 0 if key is None else self._on_key.get(key, 0)
         return of_kind < KIND_PERMITS_MIN or len(self.holders) + of_kind + on_key < self.permits
@@ -275,9 +253,7 @@ class AdmissionControl:
         self._count(applicant, label)
 
     def _admit_waiting(self) -> None:
-        """Gives permits to waiting applicants for as long as there is room. The kind of command that holds the fewest permits
-        comes first.
-        """
+        """Gives permits to waiting applicants while there is room, first to the kind of command that holds the fewest."""
         for kind in sorted(self._queues, key=lambda each: self._of_kind.get(each, 0)):
             while (applicant := self._next_of(kind)) is not None:
                 self._admitted_total += 1
@@ -285,11 +261,7 @@ class AdmissionControl:
                 applicant.admit()
 
     def _next_of(self, kind: str) -> Applicant | None:
-        """Returns the next waiting applicant of this kind for which there is room, or None.
-
-        The keys take turns. Normally the oldest request of a key is chosen, but mostly the newest while clients are giving
-        up.
-        """
+        """Returns the next applicant for which there is room. Keys take turns. While clients give up, new requests go first."""
         if kind not in self._queues or not self._has_room(kind):
             return None
         keys = self._queues[kind]
@@ -316,9 +288,7 @@ class AdmissionControl:
         return self._now.now_ms - self.waiting[applicant].since_ms >= timeouts * self._timeout_ms
 
     def _prefer_newest_after(self, abandoned: Applicant) -> None:
-        """Lets the newest requests go first for one request timeout, if this applicant, whose client has left, has waited
-        long. The clients of the other old requests are then likely to leave, too.
-        """
+        """Lets the newest requests go first if this one has waited long, because other old clients are likely to leave, too."""
         if self._has_waited(abandoned, NEWEST_FIRST_TIMEOUTS):
             self._newest_first_until_ms = self._now.now_ms + self._timeout_ms
 
@@ -338,9 +308,7 @@ class AdmissionControl:
             self._node.after(ADJUST_MS, self._adjust)
 
     def _adjust(self) -> None:
-        """Drops the requests whose clients have left after a long wait, takes back expired loans, and fits the number of
-        permits to the load. It runs every `ADJUST_MS` until the node is at rest.
-        """
+        """Drops abandoned requests, ends loans and fits the permits to the load, every `ADJUST_MS` until the node is at rest."""
         now_ms = self._now.now_ms
         self._adjusts = False
         if self._abandoned:
@@ -367,9 +335,7 @@ class AdmissionControl:
             self._adjust_later()
 
     def _resize(self) -> None:
-        """Adjusts the number of permits: down while most holders are late, and up while permits are scarce and holders finish
-        in time. Without load, the number drifts back to `PERMITS_AT_REST`.
-
+        """Lowers the permits while most holders are late, and raises them while they are scarce and holders finish in time.
         Holders that never finish do not lower the number, because they wait for something that other requests may not need.
         """
         is_busy = self.is_busy
@@ -393,9 +359,7 @@ class AdmissionControl:
         self._timely_ends = self._late_ends = 0
 
     def _permits_beside_busiest_key(self) -> int:
-        """Returns the fewest permits that leave room for two requests of the same kind beside the holders on any one key, or
-        the present number if that is lower. Holders keep their permits, and those of a long script keep them for seconds.
-        """
+        """Returns the fewest permits that leave room for two requests beside the holders on one key, who may stay for seconds."""
         return min(self.permits, 2 * max(self._on_key.values(), default=0) + 3)
 
 

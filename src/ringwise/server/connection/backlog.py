@@ -11,10 +11,7 @@ from ringwise.wire.resp import Request
 
 
 class Backlog(deque[Request]):
-    """Queues the commands that a client has sent and that have not begun, in their order.
-
-    The callback `go_on` runs the queued commands. It is called only in a later turn of the event loop, after `resume_later`.
-    """
+    """The waiting commands in their order. `go_on` runs them, and is called only in a later turn, after `resume_later`."""
 
     __slots__ = ("_go_on", "_transport", "_will_resume", "is_resumed", "read_ahead_bytes", "refused")
 
@@ -39,9 +36,7 @@ class Backlog(deque[Request]):
         return [self.popleft() for _ in range(count)]
 
     def refuse_from(self, is_refused: Callable[[Request], bool]) -> None:
-        """Removes the first command for which `is_refused` is true, and all commands behind it. Their number is added to
-        `refused`.
-        """
+        """Removes the first command that `is_refused` and all behind it, and counts them in `refused`."""
         kept = [*takewhile(lambda request: not is_refused(request), self)]
         self.refused += len(self) - len(kept)
         self.clear()

@@ -30,9 +30,7 @@ Range = tuple[int, int, PreferenceList]
 
 
 def view_of(node: Node) -> object:
-    """Returns a snapshot of all that the cluster map depends on: the topology's epoch and the state of each member. A cached
-    map is valid while the snapshot stays equal.
-    """
+    """Returns all that the map depends on. A cached map is valid while this stays equal."""
     state = node.liveness.state
     return node.topology.epoch, [(is_up(node, member), state(member)) for member in node.topology.members]
 
@@ -42,10 +40,7 @@ def cluster_port(member: Member) -> int:
 
 
 class ClusterMap:
-    """Is the slot map that this node gives to clients in cluster mode. It names one owner of each slot as its *primary*.
-
-    The map is valid while `view_of(node)` equals `view`. The constructor raises NotReady if the node is in no cluster.
-    """
+    """The map for one `view_of(node)`. The constructor raises NotReady if the node is in no cluster."""
 
     def __init__(self, node: Node) -> None:
         document_of(node)  # raises NotReady
@@ -67,9 +62,7 @@ class ClusterMap:
         self._named_ms = -inf
 
     def name_primaries(self, node: Node) -> None:
-        """Tells each primary which slots this map gives it, so that its SCAN lists their keys. Does so at most once in
-        `NAME_AGAIN_MS`.
-        """
+        """Tells each primary which slots this map gives it, at most once in `NAME_AGAIN_MS`."""
         if node.now.now_ms >= self._named_ms + NAME_AGAIN_MS:
             self._named_ms = node.now.now_ms
             node.named_slots.name(self.slots_by_primary)
@@ -90,33 +83,22 @@ class ClusterMap:
         return neighbours[: neighbours.index(member)]
 
     def listers_before(self, member: NodeId) -> list[NodeId]:
-        """Returns the live primaries in the data centre of `member` that are older than it. If there is none, `member`
-        answers KEYS and DBSIZE for all keys on its cluster port.
-        """
+        """Returns the live primaries among the `elders` of a member. If there is none, that member is the lister."""
         return [each for each in self.elders(member) if each in self._live]
 
     def primary(self, slot: int) -> NodeId:
         return self._ordered[self._local[slot]][0]
 
     def listing_port(self, member: NodeId) -> int:
-        """Returns the port by which the map has to name a member at least once, so that some address in the map lists all
-        keys.
-
-        This is the cluster port, except for a member that lists the keys in place of an older one: that member is named by
-        its ordinary port.
-        """
+        """Returns the port by which the map names a member at least once. A stand-in for the lister has its ordinary port."""
         return self.members[member].port if member == self._stand_in else cluster_port(self.members[member])
 
     def port(self, member: NodeId) -> int:
-        """Returns the port that the map gives for a member's slots, which is normally its `listing_port`. A sole primary
-        always gets its cluster port, because no other node could tell clients of a change.
-        """
+        """Returns the port for a member's slots. A sole primary gets its cluster port, since no other could tell of a change."""
         return self.listing_port(member) if len(self.primaries) > 1 else cluster_port(self.members[member])
 
     def ranges(self) -> list[Range]:
-        """Returns (first slot, last slot, owners) for each run of slots with equal owners. The primary is the first of the
-        owners, and nodes in bootstrap are left out.
-        """
+        """Returns (first slot, last slot, owners) for each run of slots, with the primary first and without joining nodes."""
         result: list[Range] = []
         start = 0
         for owners, run in groupby(islice(self._local, SLOTS), key=self._ordered.__getitem__):

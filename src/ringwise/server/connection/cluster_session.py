@@ -6,9 +6,7 @@ from ringwise.server.connection.session import Session
 
 
 class ClusterSession(Session):
-    """Is a session on the cluster port, which may answer MOVED. The ordinary port has a plain `Session`, and pays nothing for
-    redirects.
-    """
+    """A session that may answer MOVED. The ordinary port has a plain `Session`, and pays nothing for redirects."""
 
     __slots__ = ()
     on_cluster_port = may_redirect = True

@@ -13,15 +13,13 @@ BYTES_MAX = 160 * 1024 * 1024  # It leaves room for 128 MiB of keys and values i
 
 
 class Watch(NamedTuple):
-    """Has a fingerprint of each watched key, taken at WATCH."""
-
     bucket: Bucket
     fingerprints: dict[bytes, bytes]
     since_ms: float
 
 
 class CommandQueue:
-    """Holds the commands between MULTI and EXEC. `failed` says that one of them was refused, so that EXEC refuses all of them."""
+    """The commands between MULTI and EXEC. `failed` says that one of them was refused, so that EXEC refuses all of them."""
 
     __slots__ = ("_bytes", "commands", "failed", "node")
 
@@ -48,8 +46,6 @@ class CommandQueue:
 
 
 class Multi:
-    """Has the queue and the watched keys of one connection, while it has any."""
-
     __slots__ = ("queue", "watch")
 
     def __init__(self) -> None:
@@ -63,5 +59,4 @@ class Multi:
         self.watch = watch
 
     def end(self) -> None:
-        """Forgets the queue and the watched keys."""
         self.queue = self.watch = None

@@ -40,11 +40,7 @@ class QueuedWrite(Struct, eq=False):
 
 
 def keys_to_queue(client: Client, table: CommandTable, line: Request) -> list[bytes]:
-    """Returns the distinct keys of a write that can wait in the queues of its keys, while later commands pass it.
-
-    Returns an empty list for a command that cannot be queued, such as a read, a transaction, a blocking pop, a script that
-    may use any key, or a write in a grouped bucket. Only a deletion may have several keys.
-    """
+    """Returns the distinct keys of a write, or an empty list for a command that cannot wait in their queues."""
     (command, line) = table.innermost(line)
     bucket = client.node.bucket
     if command is None or not command.role or bucket.grouped:
@@ -61,16 +57,12 @@ def keys_to_queue(client: Client, table: CommandTable, line: Request) -> list[by
 
 
 class KeyQueues(dict[bytes, deque[QueuedWrite]]):
-    """Holds, for each key, the writes of one connection that wait for earlier commands of that connection."""
-
     def add(self, write: QueuedWrite) -> None:
         for key in write.keys:
             self.setdefault(key, deque()).append(write)
 
     def go_on(self, client: Client, table: CommandTable) -> None:
-        """Starts each queued write that is due, is first in the queues of all its keys, and follows no unfinished SET or
-        update of them.
-        """
+        """Starts each write that is due, is first in all its queues, and follows no unfinished SET or update."""
         for queue in [*self.values()]:
             while queue and self._may_start(queue[0], client.order):
                 self._start(client, table, queue)
@@ -86,10 +78,7 @@ class KeyQueues(dict[bytes, deque[QueuedWrite]]):
         return is_next and order.updating.isdisjoint(keys) and not (order.setting and order.is_setting(keys))
 
     def _start(self, client: Client, table: CommandTable, queue: deque[QueuedWrite]) -> None:
-        """Starts the first write of a key's queue. If possible, the due writes behind it run with it in one shared step.
-
-        The write is refused if its client has left (R22).
-        """
+        """Starts the first write of a queue, with the due ones that can share its step, unless the client has left (R22)."""
         first = queue[0]
         if client.permit.patience.has_left:
             self._remove(first)
@@ -113,9 +102,7 @@ class KeyQueues(dict[bytes, deque[QueuedWrite]]):
     def _end_shared(
         self, client: Client, table: CommandTable, writes: list[QueuedWrite], replies: list[bytes] | None
     ) -> None:
-        """Answers the writes that have run in one shared step, and removes them from their queue. If `replies` is None, the
-        step was refused, and the writes run one by one from the next turn on.
-        """
+        """Answers the writes of a shared step. If it was refused, `replies` is None, and they run one by one."""
         client.order.updating.discard(writes[0].keys[0])
         if replies is None:
             for write in writes:

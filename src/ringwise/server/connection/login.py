@@ -7,7 +7,7 @@ from ringwise.server.access.rights import DEFAULT_USER, OF_ADMIN, OF_NOBODY, Rig
 
 
 class Login:
-    """Has the user of a connection and that user's rights. If the node has no admin password, every client is an admin."""
+    """The user of one connection. If the node has no admin password, every client is an admin."""
 
     __slots__ = (
         "_came_early",
@@ -27,9 +27,7 @@ class Login:
         self.reset(None, authenticated=False)
 
     def reset(self, document: Document | None, authenticated: bool) -> None:
-        """Gives the connection the rights that the default user has in the topology document. `authenticated` says whether it
-        may run commands without AUTH.
-        """
+        """Gives the connection the rights of the default user."""
         self.rights = default_rights(document)
         self._came_early = document is None  # The rights of that user are not known yet.
         self.authenticated = authenticated
@@ -45,10 +43,8 @@ class Login:
         self.was_admin |= self.is_admin
 
     def follow(self, document: Document | None, needs_no_login: bool) -> bool:
-        """Reloads the user's rights from the topology document, and returns whether they have changed.
-
-        The connection loses all rights (`OF_NOBODY`) if its user is removed, or if it was let in before the document was
-        known and turns out to need a password.
+        """Reloads the user's rights, and returns whether they have changed. The connection loses all rights (`OF_NOBODY`) if its
+        user is removed, or if it was let in before the document was known and turns out to need a password.
         """
         before = self.rights
         rights = before if self.has_admin_password else rights_of(document, before.name)
@@ -72,7 +68,5 @@ class Login:
 
     @property
     def visible_user(self) -> bytes | None:
-        """Returns the only user whose connections and slow commands this client may see, or None if the client may see those
-        of all users (P5).
-        """
+        """Returns the only user whose connections and slow commands this client may see, or None for all users (P5)."""
         return self.rights.name if self.rights.is_confined else None

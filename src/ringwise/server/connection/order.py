@@ -36,10 +36,7 @@ class Row(Protocol):
 
 
 class Order:
-    """Tracks the keys that a connection is reading, setting and updating, and tells whether a later command has to wait for them.
-
-    The plain GET and SET of a pipeline use `reading` and `setting` directly.
-    """
+    """The keys that a connection is reading, setting and updating. A plain GET or SET uses the fields directly."""
 
     __slots__ = ("reading", "setting", "updating")
 
@@ -49,10 +46,8 @@ class Order:
         self.updating: set[bytes] = set()  # keys of unfinished steps and plans
 
     def admits(self, command: Row, line: Request, batch: Batch, is_first: bool) -> bool:
-        """Returns whether a command may begin now, and records the keys of a read as being read by `batch`.
-
-        A write waits for unanswered reads of its keys. A barrier, such as WAIT, waits until all earlier commands are
-        answered, which `is_first` says. The caller has already checked `follows_update`.
+        """Returns whether a command that has passed `follows_update` may begin now, and notes the keys of a read. `is_first` says
+        that all earlier commands are answered.
         """
         if command.barrier and not is_first:
             return False
@@ -63,9 +58,7 @@ class Order:
         return not (self.reading and self.follows_read(command, line))
 
     def follows_read(self, command: Row, line: Request) -> bool:
-        """Returns whether a key of the command has an earlier read whose reply is not sent yet. A MULTI or a script may use
-        any key, so every such read counts for them.
-        """
+        """Returns whether a key of the command has an unsent read before it. A MULTI or a script may use any key."""
         keys = self.reading if command.is_script or command.name == "multi" else command.keys_of(line)
         return any(batch.replies for batch in map(self.reading.get, keys) if batch is not None)
 
@@ -75,12 +68,8 @@ class Order:
         return any(batch.replies and batch.replies[index] is None for batch, index in slots)
 
     def follows_update(self, command: Row | None, line: Request) -> bool:
-        """Returns whether a command has to wait for an unfinished update of this connection. `command` is None for an unknown
-        command.
-
-        A command waits for an update of one of its keys, and for one that holds back all commands. A MULTI waits for any
-        update. A script may also use keys of its group that it has not declared (R12), so hash tags make scripts and other
-        commands wait for each other.
+        """Returns whether a command has to wait for an unfinished update. A script may also use keys of its group that it has not
+        declared (R12), so hash tags make scripts and other commands wait for each other.
         """
         updating = self.updating
         if command is None or ALL_KEYS in updating or not updating:

@@ -8,12 +8,7 @@ from ringwise.server.node_interface import Node
 
 
 class Paths:
-    """Says which commands of a connection may take the fast path, and whether the others are screened for rights, quotas and
-    tracking.
-
-    A plain GET or SET bypasses the command table if its key is at most as long as the limit for its path. A limit of 0 closes
-    that path.
-    """
+    """The key limits within which a plain GET or SET bypasses the command table. A limit of 0 closes that path."""
 
     __slots__ = ("_get", "_set", "get_key_max", "grouped_key_max", "is_screened", "set_key_max")
 
@@ -25,9 +20,7 @@ class Paths:
         self.grouped_key_max = 0  # In a grouped bucket, a GET is a step (R12).
 
     def choose(self, node: Node, rights: Rights, tracker: Tracker | None) -> None:
-        """Decides anew whether GET and SET may take the fast path, and whether commands are screened. It is called after a
-        change of the rights, the quotas, tracking, or the selected bucket.
-        """
+        """Chooses anew, after a change of the rights, the quotas, tracking, or the selected bucket."""
         bucket = node.bucket
         self.is_screened = not rights.is_unlimited or tracker is not None or bool(node.quotas.full)
         is_plain = rights.uses_bucket(bucket.label) and (tracker is None or tracker.is_passive_in(bucket))

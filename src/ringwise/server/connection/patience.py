@@ -45,10 +45,7 @@ class _OneAtATime(NamedTuple):
 
 
 class Patience:
-    """Judges the client of one connection, which has existed since `opened_ms` at the earliest.
-
-    `client_end` looks at the socket, and returns OPEN, SHUT or RESET.
-    """
+    """Judges the client of a connection that has existed since `opened_ms` at the earliest."""
 
     __slots__ = (
         "_client_end",
@@ -91,9 +88,7 @@ class Patience:
             self.fresh_until_ms = self._now.now_ms + FRESH_MS
 
     def watch(self, began_ms: float) -> None:
-        """Sets `is_waiting` if the client is still connected after `WAITING_MS` without a reply. `began_ms` is the time at
-        which its commands began.
-        """
+        """Sets `is_waiting` if the client is still connected after `WAITING_MS` without a reply."""
         if not self.is_waiting and self._now.now_ms - max(began_ms, self._replies.flushed_ms) >= WAITING_MS:
             self.is_waiting = not self._wants_no_replies and self._client_end() == OPEN
 
@@ -123,7 +118,6 @@ class Patience:
 
     def delay_ms(self, *, expects_reply: bool = False) -> float:
         """Returns how long the next write has to wait before it asks again. At 0, it begins, unless the client `has_left`.
-
         `expects_reply` says that the reply to an earlier command is still to be sent, and can test the client.
         """
         now = self._now
@@ -183,9 +177,8 @@ class Patience:
     # Writes that have begun.
 
     def has_given_up(self, began_ms: float) -> bool:
-        """Returns whether the client has given up, or may turn out to have given up, a write that began at `began_ms`.
-
-        The answer does not bind the connection's later writes, because this write may be running already, and succeed.
+        """Returns whether the client has given up, or may turn out to have given up, a write that began at `began_ms`. The answer
+        does not bind the connection's later writes, because this write may be running already, and succeed.
         """
         # hot path
         now = self._now
@@ -201,10 +194,8 @@ class Patience:
         return self.has_left or (has_waited and self._client_end() != OPEN)
 
     def _has_waited_long(self, began_ms: float) -> bool:
-        """Returns whether a write that began at `began_ms` has waited for longer than any write does in a healthy cluster.
-
-        Time behind the client's own earlier commands or behind long steps does not count, nor does time in which this node
-        was slow or paused.
+        """Returns whether a write has waited for longer than any does in a healthy cluster. Time behind the client's own earlier
+        commands or behind long steps does not count, nor does time in which this node was slow or paused.
         """
         now = self._now
         since_ms = self._node.long_steps.any_since_ms(max(began_ms, self._replies.flushed_ms))

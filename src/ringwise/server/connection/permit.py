@@ -26,11 +26,7 @@ DROPPED = error(
 
 
 class Permit:
-    """Represents one connection in admission control: it acquires the permit that the connection needs to run commands, and
-    gives it back.
-
-    `innermost` looks a command line up in the command table.
-    """
+    """One connection as an applicant of admission control."""
 
     __slots__ = (
         "_admission",
@@ -68,9 +64,7 @@ class Permit:
         return self in self._admission.holders
 
     def acquire(self) -> bool:
-        """Tries to get or keep the connection's permit, and returns whether its waiting commands may begin. If not, `admit`
-        or the next flush of replies resumes them.
-        """
+        """Returns whether the waiting commands may begin. If not, `admit` or the next flush of replies resumes them."""
         admission = self._admission
         if self in admission.waiting:
             return False
@@ -91,17 +85,12 @@ class Permit:
         self._admission.leave(self)
 
     def lend(self) -> None:
-        """Puts a time limit on the permit, after which the node takes it back. This is for a connection that waits for its
-        client, or is closed.
-        """
+        """Puts a time limit on the permit of a connection that waits for its client, or is closed."""
         self._admission.lend(self)
 
     def end_work(self, is_in_transaction: bool) -> None:
-        """Gives the permit back after all replies are written, unless an update is still under way or the permit has just
-        been granted.
-
-        On a busy node, a transaction that has begun with WATCH keeps the permit for a while, so that its EXEC does not lose
-        against further WATCHes.
+        """Gives the permit back after all replies. On a busy node, a transaction that has begun with WATCH keeps it for a while,
+        so that its EXEC does not lose against further WATCHes.
         """
         if is_in_transaction and self._admission.is_busy:
             self.lend()
@@ -109,25 +98,19 @@ class Permit:
             self.release()
 
     def note_hang_up(self) -> None:
-        """Notes that the client has closed its sending side while commands wait. The first blocking pop in the backlog and
-        all commands behind it are refused, because a popped job would go to nobody.
-        """
+        """Refuses the first blocking pop in the backlog and all behind it, because a popped job would go to nobody."""
         self._backlog.refuse_from(self._is_blocking_pop)
         self._has_hung_up = True
         self._admission.note_hang_up(self)
 
     @property
     def looks_for_hang_up(self) -> bool:
-        """Returns whether the socket should be read while the connection waits for a permit, so that the node notices if the
-        client leaves.
-        """
+        """Returns whether to read the socket during the wait for a permit, so that the node notices if the client leaves."""
         is_waiting = self in self._admission.waiting
         return is_waiting and not self._has_hung_up and self._backlog.read_ahead_bytes < READ_AHEAD_BYTES
 
     def note_closed(self) -> None:
-        """Withdraws a closed connection from the queue for permits, and releases its permit. If commands are still running,
-        the connection keeps the permit for a limited time.
-        """
+        """Releases the permit of a closed connection, or lends it while commands are still running."""
         self._admission.withdraw(self)
         if None in self._replies.newest():
             self._last_batch = self._replies.batches[-1]
@@ -147,11 +130,7 @@ class Permit:
     # What admission control calls.
 
     def label(self) -> Label:
-        """Returns the kind and the key under which admission control counts the commands that run, or that are next to run.
-
-        The kind is the name of the last command, such as EXEC. The key is the first argument of the last command that has
-        any.
-        """
+        """Returns the name of the last command that runs or is next to run, and the first argument of the last that has any."""
         work = self._admission.holders.get(self)
         lines = None if work is None else work.requests
         if lines is None:
@@ -170,10 +149,6 @@ class Permit:
         self._backlog.resume_later()
 
     def drop(self) -> None:
-        """Answers all commands that have not begun with an error, and lets the connection end.
-
-        All of them are dropped, so that the pipeline gets no gap. They get replies because the client may have closed only
-        its sending side.
-        """
+        """Refuses all commands that have not begun, and ends the connection. The client may still be reading the errors."""
         self._replies.end_with(DROPPED * (len(self._backlog) + self._backlog.refused))
         self._backlog.clear()

@@ -54,9 +54,7 @@ _SETS: list[Container[bytes]] = [(), (), (), _SET, _COMMAND_UNITS_MS, _SET]  # T
 
 
 def _expiring_set(arguments: Request, wall_ms: int) -> tuple[bytes, bytes, bytes, int]:
-    """Parses `SET key value EX|PX time`, SETEX or PSETEX, and returns the command's name, the key, the value and the expiry
-    in wall-clock milliseconds. The expiry is -1 if the command has any other form, which the command table has to handle.
-    """
+    """Parses `SET key value EX|PX time`, SETEX or PSETEX. The expiry is in wall-clock milliseconds, or -1 for any other form."""
     # hot path
     if len(arguments) == 5:
         name, key, value, option, time = arguments
@@ -79,8 +77,6 @@ def _not_while_listening(command: Command, arguments: Request) -> bytes:
 
 
 class Pipeline:
-    """Starts the commands of one client. Those that have to wait go back to the backlog."""
-
     __slots__ = (
         "_admission",
         "_backlog",
@@ -120,16 +116,12 @@ class Pipeline:
 
     @property
     def is_busy(self) -> bool:
-        """Returns whether the connection has unanswered commands. Returns False while a blocking command, such as BLPOP, only
-        waits for another client.
-        """
+        """Returns whether the connection has unanswered commands, other than one that only waits for another client."""
         blocked = self._replies.blocked
         return bool(self._replies.batches or self._backlog) and (blocked is None or blocked.is_trying)
 
     def new_batch(self) -> ReplyBatch:
-        """Appends a batch with one reply slot to the reply queue, and returns it. The batch has no request, so the slow log
-        and the statistics of errors cannot name its command.
-        """
+        """Queues a batch with one reply slot and no request, so the slow log and the error statistics cannot name its command."""
         batch = lone_slot(self._client, self._client.now.now_ms)
         self._replies.add(batch, 1)
         return batch
@@ -225,9 +217,8 @@ class Pipeline:
         client.activity.note(name)
 
     def _sample(self, requests: list[Request], count: int, node: Node) -> int:
-        """Takes the samples for the hot keys that fall on the first `count` requests, and returns the index of the next one.
-
-        These requests use the bucket of `node`, and are not in `commands_total` yet. A sample that falls before them has no key.
+        """Takes the hot-key samples that fall on the first `count` requests, and returns the index of the next one. These
+        requests are not in `commands_total` yet.
         """
         clients = self._client.clients
         while (index := clients.hot_keys.next_sampled - clients.commands_total) < count:
@@ -239,10 +230,8 @@ class Pipeline:
         return index
 
     def _run_by_table(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
-        """Starts `requests[index]` through the command table, and returns whether the next request may run in the same batch.
-
-        If it returns False, the requests that have not begun are back in the backlog. The command itself may be among them,
-        or wait in the queue of its key, or run in a shared step with the next ones.
+        """Starts `requests[index]`, and returns whether the next request may run in the same batch. If not, the requests that
+        have not begun are back in the backlog, or in the queue of their key.
         """
         # hot path
         client = self._client
@@ -287,9 +276,7 @@ class Pipeline:
         return bool(subscriber.topics) and (subscriber.is_listening or self._replies.batches[-1] is not batch)
 
     def _admits(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
-        """Returns whether `requests[index]` may begin now. A read needs room in the window, a write waits for unanswered
-        reads of its keys, and a barrier waits for all earlier commands.
-        """
+        """Returns whether the window and the order of the connection let `requests[index]` begin now."""
         command, line = self._table.innermost(requests[index])
         if command is None:
             return True
@@ -305,16 +292,13 @@ class Pipeline:
         return command is not None and follows_set(self._client, self._table, command, line)
 
     def _is_set_answered(self, key: bytes) -> bool:
-        """Returns whether the connection's last SET of the key is answered."""
         return not self._client.order.is_setting((key,))
 
     def _may_read(self) -> bool:
         return self._window.may_read(len(self._reading), len(self._admission.holders))
 
     def _is_answered_before(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
-        """Returns whether all commands before `requests[index]` are known to be answered. In the middle of a batch, that is
-        known only if the previous command is an answered barrier, such as WAIT.
-        """
+        """Returns whether all earlier commands are known to be answered. Within a batch, only an answered barrier tells that."""
         if index:
             before, _ = self._table.innermost(requests[index - 1])
             return batch.replies[index - 1] is not None and before is not None and before.barrier
@@ -328,11 +312,7 @@ class Pipeline:
     # The modes of a connection.
 
     def _mute_first(self, requests: list[Request]) -> list[bytes | None]:
-        """Prepares the first request to run without a reply, as CLIENT REPLY has asked, and returns its list of one reply
-        slot. The other requests move from `requests` to the backlog.
-
-        The slot drops its reply, except for subscriptions, RESET and CLIENT REPLY ON, which are always answered.
-        """
+        """Returns the slot for the first request under CLIENT REPLY OFF or SKIP, and moves the other requests to the backlog."""
         self._backlog.put_back(requests[1:])
         del requests[1:]
         self._replies.mute(self._replies.muted - 1)
@@ -341,9 +321,7 @@ class Pipeline:
         return [None] if is_answered else Muted([None])
 
     def _run_listening(self, requests: list[Request], batch: ReplyBatch) -> None:
-        """Runs the commands of a subscriber in RESP2, and answers those that a subscriber may not send with an error. When
-        the client stops listening, the remaining commands go to the backlog.
-        """
+        """Runs the commands of a subscriber in RESP2 until it stops listening, and refuses those that it may not send."""
         client = self._client
         for index, arguments in enumerate(requests):
             command = self._table.find(arguments[0])
@@ -363,11 +341,7 @@ class Pipeline:
         client.activity.note(client.activity.last_command)
 
     def _run_queued(self, queue: CommandQueue, requests: list[Request], batch: ReplyBatch, start: int = 0) -> None:
-        """Adds the requests from `start` on to the queue of the open MULTI, and runs those that are not queued, such as EXEC.
-
-        EXEC waits in the backlog until the commands before the MULTI are answered. The requests behind the end of the
-        transaction go to the backlog, too.
-        """
+        """Queues requests in the open MULTI until it ends. Its EXEC waits until the commands before the MULTI are answered."""
         client = self._client
         table = self._table
         activity = self._client.activity
@@ -410,9 +384,8 @@ class Pipeline:
     # Writes that the client may have given up.
 
     def _before_abandoned_write(self, requests: list[Request]) -> list[Request]:
-        """Returns the requests before the first write that the client may have given up, and moves the others to the backlog.
-
-        If that write is the first request, it waits until the node can tell. The connection ends if the client has left.
+        """Returns the requests before the first write that the client may have given up, and moves the others to the backlog. If
+        that write comes first, it waits until the node can tell.
         """
         batches = self._replies.batches
         if batches and batches[0].began_ms < self._client.now.pause_ended_ms and None in batches[0].replies:
@@ -430,9 +403,7 @@ class Pipeline:
         return requests[:count]
 
     def _holds_writes(self, go_on: Callable[[], None]) -> bool:
-        """Returns whether the connection's writes have to wait until the node can tell whether the client has left. If so,
-        `go_on` is called after that wait.
-        """
+        """Returns whether writes must wait until the node can tell if the client has left. If so, it calls `go_on` later."""
 
         def end() -> None:
             self._held.discard(go_on)
@@ -456,10 +427,8 @@ class Pipeline:
     # Commands that wait for earlier updates.
 
     def follows_update(self, request: Request) -> bool:
-        """Returns whether a command has to wait for an unfinished update or a queued write of this connection.
-
-        Two kinds of command wait for all queued writes: one without keys, which may change their meaning, and a script, which
-        may use any key.
+        """Returns whether a command has to wait for an unfinished update or a queued write. A command without keys may change the
+        meaning of all queued writes, and a script may use any key, so these wait for all of them.
         """
         command, line = self._table.innermost(request)
         if self.queued:
@@ -469,9 +438,7 @@ class Pipeline:
         return self._client.order.follows_update(command, line)
 
     def queue_behind_update(self) -> bool:
-        """Moves the first command of the backlog to the queues of its keys, if it is a write that waits only for earlier
-        writes of those keys. Later commands can then pass it. Returns whether the command was moved.
-        """
+        """Moves the first write of the backlog to the queues of its keys if it waits only for them, and says whether it did."""
         client = self._client
         line = self._backlog[0]
         is_in_special_mode = self._replies.muted or client.subscriber.topics or client.multi.queue is not None
@@ -487,9 +454,7 @@ class Pipeline:
         return True
 
     def next_wave(self) -> None:
-        """Starts the queued writes whose earlier commands are answered by now. Queued writes have left the backlog, so they
-        outlast their connection; a timer then calls this method again.
-        """
+        """Starts the queued writes that are due. They outlast their connection, and a timer then calls this again."""
         client = self._client
         if self.queued and self._patience.is_in_doubt() and self._holds_writes(self.next_wave):
             return
@@ -499,9 +464,7 @@ class Pipeline:
             client.node.after(CLOSED_CHECK_MS, self.next_wave)
 
     def _must_wait(self, role: int, batch: ReplyBatch, index: int) -> bool:
-        """Returns whether a write with this role has to wait for earlier writes on other keys, as a push or a deletion does
-        (waves.py). In a grouped bucket it never has to, because all writes there keep their order anyway.
-        """
+        """Returns whether a write has to wait for its wave. In a grouped bucket, all writes keep their order anyway."""
         return (
             role >= HANDS_OVER
             and not self._client.node.bucket.grouped
@@ -517,9 +480,7 @@ class Pipeline:
             write.note_due()
 
     def _end_shared(self, step: SharedStep, began_ms: float, replies: list[bytes] | None) -> None:
-        """Answers the commands that have run together in one step, and resumes the backlog, at whose head they still are. If
-        `replies` is None, the step was refused, and the commands run one by one instead.
-        """
+        """Answers the commands of a shared step, which still head the backlog. If `replies` is None, they run one by one."""
         self._updating.discard(ALL_KEYS)
         if self._client.transport.closing:
             return

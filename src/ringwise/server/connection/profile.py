@@ -6,8 +6,6 @@ from ringwise.core.turn_clock import TurnClock
 
 
 class Profile:
-    """Has the names of a client, and the part that it plays in cluster mode."""
-
     __slots__ = ("_has_had_info", "came_for_replica", "library", "name", "on_cluster_port", "reads_replicas")
 
     def __init__(self, on_cluster_port: bool) -> None:
@@ -24,7 +22,6 @@ class Profile:
 
     @property
     def library_name(self) -> str:
-        """Returns the name of the client's library, or "" if it has not said."""
         return self.library.get("lib-name", "")
 
     def set_name(self, name: bytes) -> None:
@@ -34,9 +31,7 @@ class Profile:
         self.reads_replicas = reads_replicas
 
     def note_came_for_replica(self) -> None:
-        """Notes that Sentinel has sent this client to the cluster port as to a replica. Such a client is not in cluster mode,
-        so it gets no MOVED, and its scans list all keys.
-        """
+        """Notes that Sentinel has sent this client to the cluster port as to a replica. It is not in cluster mode then."""
         self.on_cluster_port = False
         self.came_for_replica = True
 
@@ -64,7 +59,5 @@ class Activity:
         self.last_command = command
 
     def note_command(self, command: bytes) -> None:
-        """Records the name of a command before it runs, so that the command sees itself in what it shows or logs, as CLIENT
-        LIST does.
-        """
+        """Records the name of a command before it runs, so that CLIENT LIST and the logs show the command itself."""
         self.last_command = command

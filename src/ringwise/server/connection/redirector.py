@@ -37,10 +37,6 @@ FOLLOW_IN_PIPELINES = ("redis-py", "node-redis", "Lettuce")
 
 
 class Redirector:
-    """Answers some commands of a connection to the cluster port with MOVED, so that its client reloads an old slot map. It
-    passes all other commands on to the pipeline.
-    """
-
     __slots__ = ("_backlog", "_client", "_clients", "_now", "_pipeline", "_profile", "_redirects", "_table")
 
     def __init__(
@@ -62,10 +58,8 @@ class Redirector:
             self._pipeline.run(requests)
 
     def _run_or_redirect(self, requests: list[Request]) -> None:
-        """Runs the requests up to the first one that is to get MOVED, and puts the rest back into the backlog. If that
-        request is the very first, it is redirected now.
-
-        A command is redirected only after those before it were run, since they may begin a MULTI or select a bucket.
+        """Runs the requests before the first one that is to get MOVED, or redirects that one if it comes first. The earlier ones
+        have to run first, since they may begin a MULTI or select a bucket.
         """
         is_alone = (
             len(requests) == 1
@@ -89,9 +83,7 @@ class Redirector:
             self._redirect(requests[0], may_repeat)
 
     def _redirect(self, arguments: Request, may_repeat: bool) -> None:
-        """Answers a command on a redirected slot with MOVED, or runs the command if it has already got MOVED often enough.
-        `may_repeat` says that the client may be repeating a command that was redirected before.
-        """
+        """Answers with MOVED, or runs the command if it has got that often enough. With `may_repeat`, it may be a repetition."""
         slot = self._slot_of(arguments)
         command = hash(tuple(arguments))
         reply, _, awaited = self._redirects[slot]
@@ -108,11 +100,7 @@ class Redirector:
         self._pipeline.new_batch().fill(0, reply)
 
     def _slot_of(self, arguments: Request) -> int | None:
-        """Returns the slot of the command's first key, or None if the command is never redirected.
-
-        That holds for commands without keys, in a MULTI or in another bucket, and for RW.* commands, whose keys client
-        libraries cannot find.
-        """
+        """Returns the slot of the first key, or None if the command is never redirected. Libraries find no keys in RW.*."""
         command = self._table.find(arguments[0])
         if command is None or not command.accepts(len(arguments)) or command.name.startswith("rw."):
             return None
@@ -122,9 +110,7 @@ class Redirector:
         return slot_of(keys[0]) if keys else None
 
     def _sample(self, requests: list[Request], is_alone: bool) -> bool:
-        """Checks now and then whether the last request shows that the client's slot map is old, and returns whether that
-        request is to get MOVED. If it is the only request, this also begins the redirect of its slot.
-        """
+        """Returns whether the last request is to get MOVED. If it is the only one, this also begins the redirect of its slot."""
         now_ms = self._now.now_ms
         clients = self._clients
         is_paused = now_ms < max(self._redirects.paused_until_ms, clients.next_sample_ms)
@@ -142,9 +128,6 @@ class Redirector:
         return False
 
     def _has_old_map(self, cluster: ClusterMap, slot: int, arguments: Request) -> bool:
-        """Returns whether the client seems to have an old slot map, mostly because it has sent this command to a node that is
-        not the slot's primary.
-        """
         if self._client.node.id not in cluster.members:
             return False
         if self._profile.library_name.startswith("node-redis"):  # it would dial a lost node for ever

@@ -28,9 +28,7 @@ class Redirects(dict[int | None, Redirect]):
         self.primaries: set[NodeId] = set()  # The map of the client has these, as far as the node knows.
 
     def pause(self, now_ms: float, primaries: set[NodeId]) -> None:
-        """Holds off new redirects for `CONNECTION_PAUSE_MS`, so that the client has time to read the slot map, and records
-        the primaries of that map.
-        """
+        """Holds off new redirects, so that the client has time to read the map with these primaries."""
         self.paused_until_ms = now_ms + CONNECTION_PAUSE_MS
         self.primaries = primaries
 

@@ -29,8 +29,6 @@ UNREAD_BYTES_MAX = 32 * 1024 * 1024  # A subscriber with more unread messages is
 
 
 class Batch(Protocol):
-    """Has the reply slots of some requests (reply_batch.py)."""
-
     began_ms: float
     requests: Sequence[Request]
     replies: list[bytes | None]
@@ -39,7 +37,7 @@ class Batch(Protocol):
 
 
 class BlockedCommand(Protocol):
-    """Is a command that may have to wait for another client (execute/blocking.py)."""
+    """A command that may have to wait for another client (execute/blocking.py)."""
 
     is_waiting: bool
     is_trying: bool
@@ -53,7 +51,7 @@ class BlockedCommand(Protocol):
 
 
 class Muted(list[bytes | None]):
-    """Is a list of reply slots that drop what they get."""
+    """Reply slots that drop what they get."""
 
     def __setitem__(self, index: Any, reply: Any) -> None:
         super().__setitem__(index, reply if isinstance(index, slice) else b"")
@@ -80,11 +78,7 @@ class _Pushes:
 
 
 class ReplyQueue:
-    """Queues the replies of one connection in batches, so that they leave in the order of the requests. Each request has a
-    *slot*, which is None until it is answered.
-
-    The queue never calls `session`, but puts it on the node's list of sessions to flush at the end of the turn.
-    """
+    """The batches of one connection. It never calls `session`, but puts it on the node's list of those to flush."""
 
     __slots__ = (
         "_count_slow_subscriber",
@@ -148,9 +142,7 @@ class ReplyQueue:
         self.slots += slots
 
     def cut(self, batch: Batch, index: int) -> None:
-        """Removes the reply slots from `index` on, because their commands have to wait. `batch` must be the last batch, and
-        leaves the queue if it has no slot left.
-        """
+        """Removes the slots from `index` on from the last batch, because their commands have to wait."""
         self.slots -= len(batch.replies) - index
         del batch.replies[index:]
         if not batch.replies:
@@ -172,7 +164,6 @@ class ReplyQueue:
         return self.batches[-1].replies if self.batches else []
 
     def is_answered_besides(self, batch: Batch) -> bool:
-        """Returns whether every queued batch other than `batch` has all its replies."""
         return not any(None in each.replies for each in self.batches if each is not batch)
 
     def mute(self, commands: float) -> None:
@@ -192,10 +183,8 @@ class ReplyQueue:
     # What no request has asked for.
 
     def push(self, message: bytes) -> None:
-        """Queues a message that no request has asked for, such as a published one, behind the replies to all commands that
-        have begun. So a message follows the confirmation of its subscription.
-
-        The message passes a blocked command. If the client has too much to read already, the connection ends.
+        """Queues a message behind the replies to all commands that have begun, except a blocked one. So a message follows the
+        confirmation of its subscription. If the client has too much to read already, the connection ends.
         """
         if self._transport.closing:
             return
@@ -214,9 +203,7 @@ class ReplyQueue:
             self._transport.kill()
 
     def end_with(self, errors: bytes) -> None:
-        """Closes the connection once all commands that have begun are answered. The encoded `errors`, which may be empty, are
-        sent last.
-        """
+        """Closes the connection once all commands that have begun are answered, and sends the encoded `errors` last."""
         self._transport.close_when_answered()
         last = _Pushes(self._now.now_ms, len(errors))
         last.add(errors)
@@ -228,26 +215,22 @@ class ReplyQueue:
     # Replies that are made only when it is their turn.
 
     def after_earlier(self, batch: object, index: int, answer: Callable[[], None]) -> None:
-        """Calls `answer` as soon as all commands before slot `index` of `batch` are answered, or the connection ends.
-        `answer` has to fill that slot.
-        """
+        """Calls `answer`, which has to fill this slot, as soon as all earlier commands are answered or the connection ends."""
         if batch in self.batches and self.first_unanswered() != (batch, index):
             self._deferred[batch, index] = answer
         else:
             answer()
 
     def when_writable(self, batch: object, index: int, answer: Callable[[], None]) -> None:
-        """Calls `answer`, which makes a large reply for slot `index` of `batch`, when all earlier commands are answered and
-        the client is reading. The call gets a turn of its own, and never comes if the connection closes.
+        """Calls `answer`, which makes a large reply, in a turn of its own, when all earlier commands are answered and the client
+        is reading. The call never comes if the connection closes.
         """
         if batch in self.batches:
             self._large[batch, index] = answer
             self._transport.in_next_turn(self._run_deferred)
 
     def send_pieces(self, batch: object, index: int, pieces: Source, reply: Callable[[bytes], None]) -> None:
-        """Writes the long reply for slot `index` of `batch` to the socket in pieces, at most one in each turn. At the end, it
-        calls `reply` to fill the slot: with b"", or with an error if the source fails before its first piece.
-        """
+        """Writes a long reply, one piece in each turn. Then `reply` gets b"", or the error if the first piece has failed."""
         self.when_writable(batch, index, partial(self._ask_for_piece, batch, index, pieces, reply))
 
     @property
@@ -290,9 +273,7 @@ class ReplyQueue:
     # The end of a turn, and of the connection.
 
     def begin_flush(self) -> Batch | None:
-        """Begins a flush by clearing the dirty flag. If the queue has just one batch and that is fully answered, removes the
-        batch and returns it. Otherwise returns None, and the caller uses `take_ready`.
-        """
+        """Removes and returns the only batch if it is fully answered. After None, the caller uses `take_ready`."""
         # hot path
         self.is_dirty = False
         self.flushed_ms = self._now.now_ms
@@ -343,9 +324,7 @@ class ReplyQueue:
         return is_followed and self.blocked is not None and not self._transport.closing
 
     def end_deferred(self) -> None:
-        """Settles the postponed replies of a closed connection: it runs the callbacks of `after_earlier`, and fills the slots
-        of large replies with b"". Queued writes may be waiting for either.
-        """
+        """Settles the postponed replies of a closed connection, because queued writes may be waiting for them."""
         for batch in self.batches if self._deferred or self._large else ():
             for index in range(len(batch.replies)):
                 if answer := self._deferred.pop((batch, index), None):

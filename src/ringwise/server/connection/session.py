@@ -42,20 +42,14 @@ BLOCKED_BYTES_MAX = 64 * 1024
 
 
 def _awaits_only_exec(replies: list[bytes | None]) -> bool:
-    """Returns whether these reply slots belong to one whole transaction, from MULTI to EXEC, in which only EXEC is
-    unanswered. The flush then waits for EXEC, so that all replies leave in one write.
-    """
+    """Returns whether these slots are one transaction with only EXEC unanswered. Its replies then leave in one write."""
     return len(replies) > 2 and replies[1] is QUEUED and replies == [OK, *[QUEUED] * (len(replies) - 2), None]
 
 
 class Session:
-    """Is one client connection without its socket. It puts the parts of the connection together, and handles its events.
-
-    The *shell*, which owns the socket, calls `receive`, `hung_up` and `closed`. It also calls `pause_writing` when the client
-    reads too slowly, and `resume_writing` when the client catches up. The node calls `flush`. transport.py describes the
-    functions that the shell gives.
-
-    The connection may have existed since `opened_ms`, which is the present time by default.
+    """Puts the parts of a connection together, and handles its events. The shell, which owns the socket, calls all public methods
+    but `flush`, and gives the functions that transport.py describes. The connection may have existed since `opened_ms`, which is
+    the present time by default.
     """
 
     __slots__ = (
@@ -159,9 +153,7 @@ class Session:
         self.client.authenticate(rights)
 
     def busy(self) -> bool:
-        """Returns whether the connection has unanswered commands. Returns False while a blocking command, such as BLPOP, only
-        waits for another client.
-        """
+        """Returns whether the connection has unanswered commands, other than one that only waits for another client."""
         return self._pipeline.is_busy
 
     def is_idle(self) -> bool:
@@ -170,10 +162,7 @@ class Session:
         return not (self._replies.batches or self._backlog or client.subscriber.topics or client.id in self._monitors)
 
     def receive(self, data: bytes, has_waited: bool = False) -> None:
-        """Parses bytes from the client, and starts the commands in them. Commands that cannot begin yet go to the backlog.
-
-        `has_waited` says that the bytes may have waited in the socket, because the last read could not take all.
-        """
+        """Starts the commands in these bytes. `has_waited` says that the last read may have left them in the socket."""
         # hot path
         transport = self._transport
         if transport.closing:
@@ -206,9 +195,7 @@ class Session:
             self._update_reading()
 
     def flush(self) -> None:
-        """Writes the replies that are ready and have no unanswered command before them. Then resumes the backlog, or closes a
-        connection that is ending. The permit is given back when all commands are answered.
-        """
+        """Writes the replies that are ready. Then it resumes the backlog, or closes a connection that is ending."""
         # hot path
         replies = self._replies
         transport = self._transport
@@ -253,9 +240,7 @@ class Session:
             self._backlog.resume_later()
 
     def hung_up(self) -> bool:
-        """Notes that the client has closed its sending side. Returns whether the connection has to stay open, because
-        commands wait in the backlog, or the client can still take its replies. A blocked command keeps no connection open.
-        """
+        """Notes that the client has closed its sending side, and returns whether the connection has to stay open for replies."""
         transport = self._transport
         if self._replies.blocked is not None:
             return False
@@ -270,9 +255,7 @@ class Session:
         return True
 
     def closed(self) -> None:
-        """Cleans up after the socket is closed, and drops the backlog. The node finishes the operations that are under way,
-        without a reply.
-        """
+        """Cleans up after the socket is closed. The node finishes the operations that are under way, without a reply."""
         self.client.note_closed()
         self._backlog.clear()
         if self._queued:
@@ -327,11 +310,8 @@ class Session:
             self._window.count(before - len(backlog))
 
     def _update_reading(self) -> None:
-        """Pauses or resumes the reading of the socket. It is read while the backlog is empty, and a little beyond that to
-        notice a client that leaves.
-
-        Once the backlog is empty, this also ends a connection whose input could not be parsed, or whose last commands were
-        refused.
+        """Reads the socket while the backlog is empty, and a little beyond that to notice a client that leaves. Once the backlog
+        is empty, this also ends a connection whose input could not be parsed, or whose last commands were refused.
         """
         backlog = self._backlog
         problem = self._parser.error
@@ -350,9 +330,7 @@ class Session:
     # Replies.
 
     def _take_ready(self) -> bytes:
-        """Removes and returns the replies that can be written now, although later ones may be missing. Also schedules the
-        deferred replies and the queued writes, which may have waited for them.
-        """
+        """Removes and returns the replies that can be written now, and schedules what may have waited for them."""
         replies = self._replies
         data = b""
         if not replies.is_amid_reply:

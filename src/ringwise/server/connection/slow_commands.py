@@ -10,9 +10,7 @@ from ringwise.server.transactions.multi import QUEUED
 
 
 def log_slow_batch(client: Client, table: CommandTable, batch: Batch) -> None:
-    """Adds one command of a slow batch to the slow log: the first whose reply is not written yet, provided that it is
-    answered. The later commands have only waited for that one. For a transaction, the EXEC is logged.
-    """
+    """Logs the first command whose reply is not written yet, or its EXEC. The later commands have only waited for that one."""
     if not batch.requests:
         return
     replies = batch.replies
@@ -24,9 +22,7 @@ def log_slow_batch(client: Client, table: CommandTable, batch: Batch) -> None:
 
 
 def log_slow_command(client: Client, table: CommandTable, batch: Batch, index: int) -> None:
-    """Adds the command at `index` of a slow batch to the slow log, without its secrets. Blocking commands and WAIT are meant
-    to wait, and are not logged.
-    """
+    """Logs a command without its secrets. Blocking commands and WAIT are meant to wait, and are not logged."""
     arguments = batch.requests[index]
     command = table.find(arguments[0])
     if command is None or "blocking" in command.flags or command.name == "wait":

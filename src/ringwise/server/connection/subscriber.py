@@ -11,8 +11,6 @@ from ringwise.server.connection.transport import Transport
 
 
 class Subscriber:
-    """Has the pub/sub subscriptions of one connection, and receives its messages and cache invalidations."""
-
     __slots__ = (
         "_broker",
         "_profile",

@@ -23,9 +23,7 @@ KEYS_AT_ONCE = 1_000  # One invalidation message has at most so many keys.
 
 
 class Tracker:
-    """Implements CLIENT TRACKING for one connection: it registers the keys that the client reads, and sends the client their
-    invalidations. Its public attributes are mostly the options of that command.
-    """
+    """The state of CLIENT TRACKING for one connection. Its public attributes are mostly the options of that command."""
 
     def __init__(self, node: Node, subscriber: Subscriber, is_broadcast: bool) -> None:
         self._node = node
@@ -48,9 +46,7 @@ class Tracker:
     def set_options(
         self, prefixes: list[bytes], target: Subscriber | None, *, opt_in: bool, opt_out: bool, skips_own: bool
     ) -> None:
-        """Applies the options of a CLIENT TRACKING ON. The prefixes are added to the earlier ones, and the other options
-        replace theirs.
-        """
+        """Applies a CLIENT TRACKING ON. The prefixes are added to the earlier ones, and the other options replace theirs."""
         self.prefixes += prefixes
         self.target = target
         self.has_lost_target = False
@@ -59,9 +55,7 @@ class Tracker:
         self.skips_own = skips_own
 
     def is_passive_in(self, bucket: Bucket) -> bool:
-        """Returns whether the tracker need not see the connection's next commands on this bucket, so that GET and SET may
-        take the fast path.
-        """
+        """Returns whether the tracker need not see the next commands on this bucket, so GET and SET may take the fast path."""
         is_busy = self.is_asked or self.skips_own or bucket.rules.cache_ms
         return (self.is_broadcast or self.is_opt_in) and not is_busy
 
@@ -69,23 +63,17 @@ class Tracker:
         self.is_asked = is_asked
 
     def before_multi(self) -> None:
-        """Remembers at MULTI whether CLIENT CACHING came just before. Its effect holds for this transaction, and ends even if
-        the transaction never runs.
-        """
+        """Remembers whether CLIENT CACHING came just before MULTI. Its effect ends even if the transaction never runs."""
         self._is_asked_for_multi = self.is_asked
 
     def before_exec(self, commands: Sequence[tuple[Node, Row, Request]]) -> None:
-        """Prepares the tracking of all commands of a transaction before EXEC runs them. Each command comes with the node that
-        serves its bucket.
-        """
+        """Prepares the tracking of a transaction. Each command comes with the node that serves its bucket."""
         self.has_tracked_last = not self.is_broadcast and self._is_asked_for_multi == self.is_opt_in
         for each in commands:
             self._prepare(*each)
 
     def before(self, node: Node, command: Row, line: Request) -> None:
-        """Prepares the tracking of a command that is about to run outside a transaction. The keys of a read are tracked if
-        the options say so. With NOLOOP, the key of a write is noted as the client's own.
-        """
+        """Prepares the tracking of a command that is about to run outside a transaction."""
         # hot path
         self.has_tracked_last = not self.is_broadcast and self.is_asked == self.is_opt_in
         self._prepare(node, command, line)
@@ -113,16 +101,12 @@ class Tracker:
         node.tracking.track(self, node.bucket, keys)
 
     def wrote(self, node: Node, key: bytes, record: bytes) -> None:
-        """Remembers the checksum of the record that a SET or DEL of this connection has left. With NOLOOP, the client then
-        gets no invalidation for its own write.
-        """
+        """Remembers the record that a SET or DEL of this connection has left, so that NOLOOP spares its invalidation."""
         if record and (node.bucket.number, key) in self._own:
             self._own[node.bucket.number, key] = bytes(record[CHECKSUM])
 
     def follow_buckets(self) -> None:
-        """Registers the tracker again after its user has got other buckets, and tells the client to drop its cache, because
-        it has missed their invalidations.
-        """
+        """Follows a change of the user's buckets, and has the client drop its cache, which has missed their invalidations."""
         self._node.tracking.add(self, self.drop_all)
 
     # -- what the node calls (core/tracking/tracked_keys.py)
@@ -145,9 +129,7 @@ class Tracker:
         self._changes.append(((bucket, key), set(checksums)))
 
     def send(self) -> None:
-        """Sends the collected invalidations to the client. With NOLOOP, it first waits until the latest commands are
-        answered, because the record of the client's own write is known only with its reply.
-        """
+        """Sends the invalidations. With NOLOOP, it waits for the latest replies, which bring the client's own records."""
         if self._is_waiting:
             return
         if self.skips_own and None in (replies := self._subscriber.replies.newest()):
@@ -164,9 +146,7 @@ class Tracker:
             self._send_changes()
 
     def _send_changes(self) -> None:
-        """Sends the collected invalidations now, except those that only the client's own writes have caused (NOLOOP). As in
-        Redis, a message has one key, or the keys of one prefix.
-        """
+        """Sends the invalidations now. As in Redis, a message has one key, or the keys of one prefix."""
         changes = self._changes
         self._changes = []
         messages: defaultdict[bytes, list[bytes]] = defaultdict(list)
@@ -184,9 +164,7 @@ class Tracker:
             self.tell(None)
 
     def tell(self, keys: list[bytes] | None) -> None:
-        """Pushes an invalidation of these keys to the client, or to the target of its REDIRECT. None stands for all keys. If
-        the target has gone, a RESP3 client gets `tracking-redir-broken` instead.
-        """
+        """Pushes an invalidation to the client, or to the target of its REDIRECT. None stands for all keys."""
         own = self._subscriber
         target = self.target or own
         if target.transport.gone and target is not own:

@@ -16,8 +16,6 @@ OPEN, SHUT, RESET = range(3)
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class Transport:
-    """Has the functions that operate the socket of one connection, and knows whether the connection is open, closing or gone."""
-
     address: str
     local_address: str  # The client has connected to this address of the node.
     write: Callable[[bytes], None]
@@ -43,9 +41,7 @@ class Transport:
         self.is_congested = is_congested
 
     def close_when_answered(self) -> None:
-        """Marks the connection as closing: no further command begins, and the socket is closed when those that have begun are
-        answered.
-        """
+        """Lets no further command begin, and closes the socket when those that have begun are answered."""
         self.closing = True
 
     def kill(self) -> None:
@@ -62,9 +58,7 @@ class Transport:
         self.kill()
 
     def guarded[T](self, callback: Callable[[T], None]) -> Callable[[T], None]:
-        """Returns a wrapper of `callback` in which an exception is reported and ends only this connection. Unguarded, an
-        exception during the handling of a peer's frame would end the link to that peer.
-        """
+        """Wraps `callback` so that an exception ends only this connection, and not the link of the peer whose frame is read."""
 
         def run(result: T) -> None:
             try:
@@ -75,9 +69,7 @@ class Transport:
         return run
 
     def in_next_turn(self, callback: Callable[[], None]) -> None:
-        """Runs a callback in the next turn of the event loop, after the work of other connections, unless this connection is
-        gone by then.
-        """
+        """Runs a callback in the next turn, unless this connection is gone by then."""
         self.later(lambda: None if self.gone else callback())
 
     def wait_for_next_turn(self, may_cancel: bool = True) -> None:

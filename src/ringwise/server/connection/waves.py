@@ -26,9 +26,7 @@ Start: TypeAlias = Callable[[], None]
 
 
 def role_of(name: str, flags: str, group: str) -> int:
-    """Returns the role by which a write is ordered in a pipeline: STORES, CHANGES, HANDS_OVER or DELETES. Returns 0 for a
-    command that writes nothing. The arguments come from the command's row in the table.
-    """
+    """Returns the role by which a command is ordered in a pipeline, or 0 if it writes nothing."""
     if "write" not in flags:
         return 0
     if group in _OF_QUEUES or name in _OF_EXPIRY:
@@ -37,11 +35,7 @@ def role_of(name: str, flags: str, group: str) -> int:
 
 
 class Waves:
-    """Makes a connection's pushes and deletions wait for its earlier unanswered writes on any key, as task queues need.
-
-    Each role that can wait has a *line*: a queue of the reply slots that it waits for, with its own waiting commands between
-    them. The earlier writes are looked for only when a command may have to wait, so a plain SET pays nothing.
-    """
+    """The writes of a connection that wait for earlier ones. These are looked for on demand, so a plain SET pays nothing."""
 
     def __init__(self, role_in: Callable[[Request], int]) -> None:
         self._role_in = role_in
@@ -50,9 +44,7 @@ class Waves:
         self._lines: dict[int, deque[tuple[Batch, int] | Start]] = {role: deque() for role in _AWAITED}
 
     def must_wait(self, role: int, batches: Reversible[Batch], batch: Batch, index: int) -> bool:
-        """Returns whether the write at `index` of `batch`, which has this role, has to wait for earlier unanswered writes.
-        `batches` are all queued batches of the connection.
-        """
+        """Returns whether the write at `index` of `batch` has to wait. `batches` are all queued batches of the connection."""
         # hot path
         if batch is self._seen[0]:
             self._note(batch, self._seen[1], index)
@@ -95,8 +87,6 @@ class Waves:
 
 
 def _drop_answered(line: deque[tuple[Batch, int] | Start]) -> None:
-    """Removes the answered writes from the front of a line, up to the first unanswered write or waiting command. A batch
-    whose replies are sent has no slots, and counts as answered.
-    """
+    """Removes the answered writes from the front of a line. A batch that is sent has no slots, and counts as answered."""
     while line and type(slot := line[0]) is tuple and not (slot[0].replies and slot[0].replies[slot[1]] is None):
         line.popleft()

@@ -20,10 +20,8 @@ ROUND_SHARE_HIGH = 0.25
 
 
 class Window:
-    """Limits the unanswered commands (`size`) and the unanswered reads (`reads_max`) of one connection.
-
-    The size is fitted once in each *round*. A round lasts until one of the commands that have left the backlog during the
-    round is answered.
+    """The limits of one connection. The size is fitted once in each *round*, which lasts until one of the commands that have left
+    the backlog during the round is answered.
     """
 
     __slots__ = ("_lacks_reads", "_node", "_round_began_ms", "_round_commands", "reads_max", "size")
@@ -40,9 +38,7 @@ class Window:
         self.size = WINDOW_MIN if is_authenticated else WINDOW_SHUT
 
     def may_read(self, reads: int, busy_connections: int) -> bool:
-        """Returns whether one more read may begin while `reads` are under way. A refusal is remembered, so that `fit` can
-        raise the limit.
-        """
+        """Returns whether one more read may begin. A refusal is remembered, so that `fit` can raise the limit."""
         self._lacks_reads = reads >= self.reads_max and reads * busy_connections**2 >= WINDOW_MIN
         return not self._lacks_reads
 
@@ -51,7 +47,6 @@ class Window:
         self._round_commands = 0
 
     def count(self, commands: int) -> None:
-        """Adds commands that have left the backlog to the count of the present round."""
         self._round_commands += commands
 
     def note_large_reply(self, size_bytes: int) -> None:
@@ -63,9 +58,7 @@ class Window:
         self.reads_max = READS_MIN
 
     def fit(self, flushed: bytes, unanswered: int, has_large_replies: bool) -> None:
-        """Adjusts the limits after a flush. Small replies allow more reads, and a very large flush shrinks the window. At the
-        end of a round, the window is halved if the round was slow, and doubled if it was quick.
-        """
+        """Adjusts the limits after a flush: to the size of the replies, and at the end of a round to the time that it took."""
         are_small = 0 < 4 * len(flushed) <= FLUSH_BYTES_HIGH and not has_large_replies
         if self._lacks_reads and are_small and flushed[:1] != b"-":  # An error says nothing about the size of a value.
             self.reads_max = min(4 * self.reads_max, 4 * WINDOW_MAX)

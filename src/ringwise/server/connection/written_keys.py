@@ -10,9 +10,7 @@ WRITTEN_MAX = 64  # A connection that has sent more writes between two WAITs get
 
 
 class WrittenKeys:
-    """Has the keys that a connection has written in its selected bucket, and the consistency levels of these writes, for
-    WAIT. For writes to other buckets, WAIT relies on what their own replies have promised.
-    """
+    """The keys written in the selected bucket, and their levels. For other buckets, WAIT relies on what the replies promised."""
 
     __slots__ = ("_wrote_elsewhere", "keys", "levels")
 
@@ -44,9 +42,7 @@ class WrittenKeys:
         return wrote_elsewhere
 
     def note_confirmed(self, last_key: bytes, level: Level) -> None:
-        """Forgets all writes but the one of `last_key`, after WAIT has confirmed them. `level` is the consistency level of
-        the writes that follow.
-        """
+        """Forgets all writes but that of `last_key`. `level` is the level of the writes that follow."""
         self.keys.clear()
         self.keys.append(last_key)
         self.levels = [level]

@@ -65,14 +65,10 @@ _REPLACE = frozenset((b"set", b"setex", b"psetex", b"del", b"unlink"))
 
 
 class _Member:
-    """Is one script, MULTI or command that runs across groups of keys. Several members may form a batch, which commits as one
-    transaction.
-    """
+    """One script, MULTI or command in a batch, which commits as one transaction."""
 
     def __init__(self, view: PlanView, step: Lines) -> None:
-        """Works out from the command lines which keys the step names, which it writes, and which it makes linearizable. With
-        many lines, it pauses for other clients.
-        """
+        """Works out which keys the step names, writes and makes linearizable. With many lines, it pauses."""
         # hot path
         self.view = view
         self.step = step
@@ -102,10 +98,8 @@ class _Member:
         self.task.lines = step.lines if step.copies else []
 
     def _add_wide(self, line: Request) -> None:
-        """Adds the keys of a script, or of a command on several groups, to those that the step names, reads first and writes.
-
-        A script is expected to write the keys that it wrote in earlier calls. A large copy names no written key, so that
-        other steps can pass it.
+        """Adds the keys of a script, or of a command on several groups. A script is expected to write the keys that it wrote in
+        earlier calls. A large copy names no written key, so that other steps can pass it.
         """
         command, line = self.view.call.table.innermost(line)
         if command is None:
@@ -126,11 +120,8 @@ class _Member:
 
     @property
     def likeness(self) -> Hashable | None:
-        """Returns a value by which steps of one turn are batched: those with equal values, which means the same bucket and
-        script, commit together.
-
-        Returns None for a step that must not be batched in this way: it has several scripts, names no key, may publish, or is
-        likely to wait for another step.
+        """Returns a value that is equal for the steps of a turn that commit together, or None if this step must not be batched in
+        that way.
         """
         bucket = self.view.bucket
         if len(self.scripts) > 1 or not self.named or self.may_publish:
@@ -146,9 +137,7 @@ class _Member:
         return any(self.view.node.scripts.has_published(line[1]) for line in self.scripts[:LINES_SEEN_MAX])
 
     def note_own_writes(self, attempt: Attempt) -> None:
-        """Tells the client's tracker the checksums of the records that its SETs and DELs have left, so that a client with
-        NOLOOP gets no invalidation for them (R18).
-
+        """Tells the tracker which records the client's SETs and DELs have left, so that NOLOOP spares their invalidations (R18).
         Such a step shares no batch, so these records contain no change of another client.
         """
         if (tracker := self.view.call.client.tracker) is not None:
@@ -161,10 +150,8 @@ class _Member:
 
 
 def run_across(view: PlanView, step: Lines) -> Result:
-    """Runs a step whose keys may be in several groups as a two-phase commit, waits until it is committed, and returns its
-    result. Raises a Failure if it cannot commit.
-
-    The step may share its transaction with steps of other clients. If such a batch is refused, the step runs again.
+    """Runs a step as a two-phase commit, and returns its result. Raises a Failure if it cannot commit. If it shares a batch with
+    steps of other clients, and that batch is refused, it runs again.
     """
     call = view.call
     bucket = view.bucket
@@ -202,9 +189,7 @@ def run_across(view: PlanView, step: Lines) -> Result:
 
 
 class _Transaction:
-    """Runs the steps of one batch, one after another, as a single transaction across groups. It makes new attempts until one
-    commits.
-    """
+    """Runs the steps of one batch as a single transaction, in as many attempts as it takes."""
 
     def __init__(self, batch: StepBatch) -> None:
         self._batch = batch
@@ -234,9 +219,7 @@ class _Transaction:
             self._lessons.keys_to_flag |= each.keys_to_flag
 
     def run(self) -> None:
-        """Runs and commits the batch, publishes its messages, and hands each member its outcome: a result or a Failure. If a
-        batch of several members is refused, each gets None, and has to run again.
-        """
+        """Commits the batch, and hands each member its result, a Failure, or None if the member has to run again."""
         published: list[Request] = []
         outcomes: Iterable[Result | Failure | None] = repeat(UnknownOutcome(2, 1, WHOLE_OR_NOT))  # in case of a bug
         try:
@@ -263,9 +246,7 @@ class _Transaction:
         return sorted({*map(self._view.bucket.group_of, nsmallest(AT_ONCE, self._written))})
 
     def _contended_groups(self) -> dict[bytes, bool]:
-        """Returns the groups that the members name and that have had conflicts lately, each with whether the batch will write
-        it.
-        """
+        """Returns the named groups that have had conflicts lately, each with whether the batch will write it."""
         bucket = self._view.bucket
         named = (islice(each.named, LINES_SEEN_MAX) for each in self._members)
         groups = self._node.transactions.contended.among(bucket, map(bucket.group_of, chain.from_iterable(named)))
@@ -296,10 +277,8 @@ class _Transaction:
                 wait(partial(node.after, PAUSE_MS * (1 + node.rng.random()) / 2))
 
     def _may_pass(self, failure: Failure, failed_before: int) -> bool:
-        """Returns whether another attempt should follow this failure. `failed_before` counts the earlier failed attempts.
-
-        Conflicts are tried again, but a batch of several steps gives up soon, so that no step waits long for the keys of
-        another. A missing majority gets a request timeout to come back.
+        """Returns whether another attempt should follow this failure. Conflicts are tried again, but a batch of several steps
+        gives up soon, so that no step waits long for the keys of another. A missing majority gets a request timeout to come back.
         """
         if self._batch.is_loose and not isinstance(failure, Rerun):
             return False
@@ -352,11 +331,8 @@ class _Transaction:
         return used, results
 
     def _wait_for_turn(self, attempt: Attempt) -> None:
-        """Waits until the attempt may run: it gives way to a script that is listing keys, and locks the groups that are known
-        to be contended. Then it closes the batch.
-
-        Further steps may join the batch during the wait, unless the batch holds mutexes. Raises Rerun if the new steps need
-        mutexes first.
+        """Gives way to a script that is listing keys, locks the contended groups, and closes the batch. Raises Rerun if steps
+        that have joined meanwhile need mutexes first.
         """
         node = self._node
         members = len(self._members)
@@ -375,9 +351,7 @@ class _Transaction:
                 raise Rerun
 
     def _learn_from(self, used: UsedGroups, failure: Failure) -> None:
-        """Prepares the next attempt from what a failed one has shown: which keys it has used, which groups it has to lock
-        after a conflict, and how far ahead its time has to be.
-        """
+        """Notes for the next attempt which keys this one has used, which groups to lock, and how far ahead to set the time."""
         lessons = self._lessons
         keys = used.keys()
         self._written = used.written or self._written
@@ -394,10 +368,8 @@ class _Transaction:
     # -- a run
 
     def _run(self, view: AcrossView) -> list[Result]:
-        """Runs the commands of all members, and returns one result for each member. Nothing is committed yet.
-
-        The run may have seen a state that never existed. So a refusal, such as a limit that a command has met, is raised only
-        after the participants have checked what was read.
+        """Runs the commands of all members, and returns their results. The run may have seen a state that never existed. So a
+        refusal, such as a limit that a command has met, is raised only after the participants have checked what was read.
         """
         try:
             with self._node.scripts.across_groups if self._members[0].scripts else nullcontext():
@@ -416,9 +388,7 @@ class _Transaction:
         raise refusal
 
     def _run_member(self, view: AcrossView, member: _Member) -> Result:
-        """Runs the commands of one member, and returns their result. It also remembers which of their keys its scripts have
-        written, to plan the next call of these scripts.
-        """
+        """Runs the commands of one member, and remembers which keys its scripts have written, to plan their next call."""
         written = view.used.written
         view.task = member.task
         view.on_cluster_port = member.view.call.client.profile.on_cluster_port
@@ -441,9 +411,7 @@ class _Transaction:
         return result
 
     def _check_run(self, view: AcrossView, results: list[Result]) -> None:
-        """Raises Rerun if the run has to be repeated: it has found further keys to make linearizable, has told a script too
-        early a time, or publishes without the mutexes of its groups.
-        """
+        """Raises Rerun if the run has found further keys to flag, has told too early a time, or lacks a mutex to publish."""
         if not view.keys_to_flag <= self._lessons.keys_to_flag:
             self._lessons.keys_to_flag |= view.keys_to_flag
             for each in self._members:
@@ -458,9 +426,7 @@ class _Transaction:
             raise Rerun
 
     def _check_replies(self, results: list[Result]) -> None:
-        """Raises a Failure if a command has met a limit, or a member's replies are too long together. This comes after the
-        prepare, which brings the replies of commands that have run on other nodes.
-        """
+        """Raises a Failure if a command has met a limit. The replies of other nodes are known only after the prepare."""
         for member, result in zip(self._members, results, strict=True):
             try:
                 check_limits(result.replies)
@@ -472,10 +438,8 @@ class _Transaction:
     # -- listings
 
     def _listing_of(self, attempt: Attempt, pattern: bytes) -> Listing:
-        """Returns the listing of the keys that match a pattern, and scans the cluster for them if that has not been done yet.
-
-        A scan takes long, and may have to wait for a step on any key. So it raises Rerun if the attempt already holds a lock;
-        the next attempt scans first.
+        """Returns the listing for a pattern, and scans the cluster for it on first use. A scan may have to wait for a step on any
+        key, so this raises Rerun if the attempt already holds a lock.
         """
         if (listing := self._listings.setdefault(pattern)) is None:
             if attempt.has_lock:
@@ -487,10 +451,9 @@ class _Transaction:
         return listing
 
     def _check_listings(self, used: UsedGroups) -> None:
-        """Raises Rerun if another step may have created or removed a matching key since the scan of a pattern.
-
-        The owners report each matching key that an agreed step has changed, including those that this step has written. A
-        reported key passes only if this run has seen it exist exactly when the scan did.
+        """Raises Rerun if another step may have created or removed a matching key since the scan of a pattern. The owners report
+        each matching key that an agreed step has changed, including those that this step has written. A reported key passes only
+        if this run has seen it exist exactly when the scan did.
         """
         has_phantoms = False
         for pattern, listing in self._listings.items():

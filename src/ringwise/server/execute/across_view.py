@@ -48,9 +48,6 @@ Planned: TypeAlias = tuple[Request, Function | None, Sequence[bytes], bool]
 
 
 def planned(view: View, table: CommandTable, line: Request) -> Planned:
-    """Returns a command line with its function, its keys, and whether it writes. The keys are empty unless the line is a
-    command on a single group, whose keys are known in advance.
-    """
     # hot path
     command = table.innermost(line)[0]
     if command is None or not isinstance(function := command.handler, Function):
@@ -67,11 +64,7 @@ def _as_item(line: Request, protocol: int) -> Item:
 
 
 class AcrossView(GroupView, kw_only=True):
-    """Is the view through which commands and scripts use keys in one run of a transaction across groups, at its coordinator.
-
-    It passes each use of a key on to that key's participant as an *item*: a command line, a read or an operation. A failure
-    that ends the run is raised as Aborted.
-    """
+    """The view of one run of a transaction across groups. A failure that ends the run is raised as Aborted."""
 
     attempt: Attempt
     used: UsedGroups
@@ -99,11 +92,8 @@ class AcrossView(GroupView, kw_only=True):
             _or_abort(self.used.prefetch, likely, False)
 
     def run_lines(self, lines: Sequence[Planned], watched: dict[bytes, bytes], protocol: int) -> Result:
-        """Runs the command lines of one step, and returns their result. No line runs if a watched key no longer has the
-        fingerprint that `watched` gives.
-
-        The reply to a command that runs on another node stays empty until the run is prepared. Raises TooLong if the replies
-        exceed their limit.
+        """Runs the lines of one step, unless a watched key has changed. The reply to a command that runs on another node stays
+        empty until the run is prepared. Raises TooLong if the replies exceed their limit.
         """
         # hot path
         result = Result(self._fingerprints(watched) if watched else {}, [], [])
@@ -128,9 +118,7 @@ class AcrossView(GroupView, kw_only=True):
         return result
 
     def _run_wide(self, function: Function | None, line: Request, protocol: int) -> bytes:
-        """Runs a script, or a command on several groups, and returns its encoded reply. If a script has used only one key,
-        and has had a condition on it, that key is added to `keys_to_flag`.
-        """
+        """Runs a script, or a command on several groups, and returns its encoded reply."""
         keys = self.table.keys_of(line) if self.may_flag and self.table.is_script(line) else ()
         self._only_key = keys[0] if len(keys) == 1 else None
         self._flagged = ()
@@ -140,9 +128,7 @@ class AcrossView(GroupView, kw_only=True):
         return reply
 
     def _note_call(self, function: Function, line: Request) -> None:
-        """Notes a command that a script calls, to find out whether the script makes its key linearizable. It does so if it
-        has a condition on the only key that it names, and uses no other key (V10).
-        """
+        """Notes a script's command. A script flags its key if it has a condition on that key and uses no other (V10)."""
         if (keys := self.table.keys_of(line)) and {*keys} != {self._only_key}:
             self._only_key = None
         elif function.may_flag and not self._flagged:
@@ -160,9 +146,7 @@ class AcrossView(GroupView, kw_only=True):
             self._in_reach = {name}
 
     def begin_script(self) -> AbstractContextManager[None]:
-        """Resets the time and the count of pending bytes for a new script. Returns a context that does nothing, because the
-        whole transaction was admitted to Lua before the run.
-        """
+        """Returns a context that does nothing, because the whole transaction was admitted to Lua before the run."""
         self.time = None
         self.pending_bytes = 0
         return nullcontext()
@@ -173,9 +157,7 @@ class AcrossView(GroupView, kw_only=True):
 
     @property
     def has_told_early_time(self) -> bool:
-        """Returns whether a script may have got a TIME that is earlier than the last step on a key that the run writes (R11).
-        That is so if the run had not yet fetched that key when TIME was first called.
-        """
+        """Returns whether a script has asked for TIME before the run had fetched a key that it writes (R11)."""
         return self._found_before_time is not None and not self._found_before_time.issuperset(self.used.written)
 
     def run(self, function: Function | None, line: Request, protocol: int) -> bytes:
@@ -206,10 +188,8 @@ class AcrossView(GroupView, kw_only=True):
         return _or_abort(self.used.run, uses, on_copies)
 
     def listed(self, pattern: bytes) -> list[bytes]:
-        """Returns the sorted keys that match a pattern, and perhaps others. They come from a scan; the keys that this step or
-        others have changed since are checked with EXISTS.
-
-        Raises OutOfReach for a script that has to keep to one group.
+        """Returns the sorted keys that match a pattern, and perhaps others. Keys that have changed since the scan are checked
+        with EXISTS. Raises OutOfReach for a script that has to keep to one group.
         """
         if self._in_reach is not None:
             raise OutOfReach(self.bucket)
@@ -253,9 +233,7 @@ class AcrossView(GroupView, kw_only=True):
         return value_in(self.run_items([([key], (QUERY, (key, name, *arguments)), False)])[0])
 
     def _operate[T](self, operation: Callable[..., T], given: Sequence[tuple[Any, ...]]) -> list[T]:
-        """Applies an operation of core/operations to several keys, at their participants, and returns its result for each.
-        Each tuple of `given` has a key and then the operation's arguments.
-        """
+        """Applies an operation at the participants. Each tuple of `given` has a key and the operation's arguments."""
         replies = self.run_items(self._items_of(operation, given), operation is not place_staged)
         return [msgpack.decode(value_in(each)) for each in paced_if_many(replies)]
 
@@ -284,10 +262,9 @@ class AcrossView(GroupView, kw_only=True):
         raise Aborted(Busy(NOT_STAGED))
 
     def stage(self, unstaged: Unstaged) -> None:
-        """Builds a large copy at the owners of its target, and waits until it is there.
-
-        For the first copy, the attempt gives up its locks, so that other steps can pass, and then runs again. If those steps
-        have changed the source, the source stays locked during the next copy.
+        """Builds a large copy at the owners of its target, and waits until it is there. For the first copy, the attempt gives up
+        its locks, so that other steps can pass, and then runs again. If those steps have changed the source, the source stays
+        locked during the next copy.
         """
         began_ms = self.node.now.now_ms
         if lets_go := unstaged.is_first and self.attempt.has_lock:
@@ -308,9 +285,7 @@ class AcrossView(GroupView, kw_only=True):
 
 
 def _or_abort[*Ts, T](work: Callable[[*Ts], T], *arguments: *Ts) -> T:
-    """Calls `work` and returns its result, but raises any Failure other than OverLimit as Aborted. A failure of the whole
-    step must not become the reply to one of its commands.
-    """
+    """Calls `work`, and raises its Failure as Aborted, so that it does not become the reply to a single command."""
     try:
         return work(*arguments)
     except OverLimit:  # which no command catches

@@ -32,9 +32,7 @@ PXAT = (1, False)
 def integer_of(
     text: bytes, trouble: str = NOT_AN_INTEGER, least: int = -_INTEGER_MAX - 1, most: int = _INTEGER_MAX
 ) -> int:
-    """Parses a 64-bit integer in the one spelling that Redis accepts. Raises CommandError with the text `trouble` for any
-    other word, and for a number outside `least` to `most`.
-    """
+    """Parses a 64-bit integer in the one spelling that Redis accepts, or raises CommandError with the text `trouble`."""
     is_short = text.isdigit() and len(text) < 19 and text[0] != 0x30  # spares most numbers the pattern
     if not (is_short or _INTEGER.fullmatch(text)) or not least <= (number := int(text)) <= most:
         raise CommandError(trouble)
@@ -46,9 +44,7 @@ def slot_in(text: bytes) -> int:
 
 
 def decimal(infinite: str) -> Callable[[View, bytes], bytes]:
-    """Returns a converter that checks that an argument is a finite decimal number, and returns it unchanged. `infinite` is
-    the text of the error for an infinite number.
-    """
+    """Returns a converter that accepts a finite decimal number. `infinite` is the error text for an infinite one."""
 
     def check(_view: View, text: bytes) -> bytes:
         if _INFINITY.fullmatch(text):
@@ -80,10 +76,8 @@ def check_value(view: View, value: bytes) -> bytes:
 
 
 def limit_for(view: View, parts: Iterable[bytes], noun: str) -> int:
-    """Returns the most bytes that a collection may have in this bucket.
-
-    Raises a Failure if `parts`, which a command wants to add, alone exceed that limit or the limit of one command. So they
-    are not sent to an owner in vain. `noun` names the type of the collection in the error.
+    """Returns the most bytes that a collection may have in this bucket. Raises a Failure if the new `parts` alone exceed that, or
+    the limit of one command, so that they are not sent to an owner in vain.
     """
     limit = view.node.config.collection_limit(view.bucket.has_pages)
     size = sum(map(len, parts))
@@ -101,9 +95,7 @@ def distinct(names: Iterable[bytes]) -> list[bytes]:
 
 
 def expiry_of(view: View, unit: Unit, text: bytes, *, past: bool = False) -> int:
-    """Returns the absolute expiry, in wall-clock milliseconds, that an option such as EX asks for. Raises CommandError for an
-    invalid time. Zero and negative numbers are valid only with `past`.
-    """
+    """Returns the expiry that an option such as EX asks for, in wall-clock milliseconds. `past` allows zero and less."""
     unit_ms, relative = unit
     now_ms = view.now_ms if relative else 0
     number = integer_of(text)

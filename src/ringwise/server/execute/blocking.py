@@ -37,8 +37,6 @@ _PASSING = {Busy.code, QuorumNotReached.code, UnknownOutcome.code}
 
 
 class Wait(Struct):
-    """Describes what a blocking command waits for."""
-
     keys: Sequence[bytes]
     kind: Kind
     timeout_ms: float
@@ -50,9 +48,7 @@ class Wait(Struct):
 
 
 def timeout_in(text: bytes) -> float:
-    """Parses the timeout of a blocking command, which is given in seconds, and returns it in milliseconds. A timeout of 0
-    gives infinity. Raises CommandError for an invalid one.
-    """
+    """Parses a timeout in seconds, and returns it in milliseconds. A timeout of 0 gives infinity."""
     seconds = score_of(text)
     if seconds is None:
         raise CommandError("ERR timeout is not a float or out of range")
@@ -64,15 +60,13 @@ def timeout_in(text: bytes) -> float:
 
 
 class _Try(Call):
-    """Is the call for one try of a blocking command, such as BLPOP."""
+    """The call for one try of a blocking command."""
 
     batch: Blocked
 
     @property
     def is_queued(self) -> bool:
-        """Returns False, because a try is never part of a MULTI. It has an `Order` of its own only because the blocked
-        command holds back its connection.
-        """
+        """A try is never part of a MULTI, although it has an `Order` of its own."""
         return False
 
     def wants_receipt(self) -> bool:
@@ -85,11 +79,7 @@ class _Try(Call):
         return True
 
     def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
-        """Takes over a pop that too few owners have acknowledged, and returns whether it has done so. It then calls `deliver`
-        once enough owners have the change, so that the popped members are not lost in an error.
-
-        This applies only at sloppy levels, where a client would rather wait than lose what was popped.
-        """
+        """Takes over a pop that too few owners have acknowledged at a sloppy level, and calls `deliver` once enough have it."""
         if is_held := self.batch.takes and self.level.sloppy:
             self._confirm([key for key in self.batch.keys if self._is_owner(key)], deliver)
         return is_held
@@ -98,9 +88,7 @@ class _Try(Call):
         return self.node.id in self.node.topology.serving[self.node.bucket.slot_of(key)]
 
     def _confirm(self, keys: list[bytes], deliver: Callable[[], None]) -> None:
-        """Brings the state of each key to as many owners as a write needs, and then calls `deliver`. It does so by a step
-        that changes nothing (R11), which it repeats after a temporary failure for as long as the client is connected.
-        """
+        """Brings each key to enough owners by a step that changes nothing (R11), and then calls `deliver`."""
 
         def failed(failure: Failure) -> None:
             if self.client.transport.closing or failure.code not in _PASSING:
@@ -117,9 +105,7 @@ class _Try(Call):
 
 
 class Blocked(ReplySink):
-    """Runs a blocking command, such as BLPOP or XREAD BLOCK. It tries the command, waits while there is nothing, and tries
-    again when it is woken. It is also the sink for the reply of each try.
-    """
+    """A blocking command that is under way. It is also the sink for the reply of each try."""
 
     def __init__(self, function: Callable[[Call], object], call: Call, wait: Wait) -> None:
         self.client = call.client
@@ -154,9 +140,7 @@ class Blocked(ReplySink):
             self.wake()
 
     def _note_consumer(self) -> None:
-        """Notes that the bucket is used as a task queue, so that its forwarded list commands get receipts (R19). A read of a
-        stream does not count, because it takes nothing that it could lose.
-        """
+        """Notes that the bucket is a task queue, so that its forwarded list commands get receipts (R19)."""
         if self._wait_for.wanted is None:
             self._call.node.forwarding.receipts.queues.add(self.bucket.number)
 
@@ -182,9 +166,7 @@ class Blocked(ReplySink):
         return self.client.node.bucket
 
     def is_abandoned(self, index: int) -> bool:
-        """Returns False, because a try always runs to its end. If the client has left by then, `fill` puts back what the try
-        has taken.
-        """
+        """A try always runs to its end. If the client has left by then, `fill` puts back what the try has taken."""
         return False
 
     def note_read(self, size_bytes: int) -> None:
@@ -219,9 +201,6 @@ class Blocked(ReplySink):
             self.client.transport.crash(mistake)
 
     def fill(self, index: int, reply: bytes) -> None:
-        """Handles the reply of a try. A real reply goes to the client; if the client has left, what the try has popped is put
-        back. After a null reply, the command waits or tries again, unless its wait has ended meanwhile.
-        """
         assert self.is_trying
         self.is_trying = False
         if reply not in _NOTHING:
@@ -254,9 +233,7 @@ class Blocked(ReplySink):
             self.end()
 
     def end(self, reply: bytes = b"") -> None:
-        """Ends the wait, and answers the client with `reply`, or by default with the null reply of a timeout. A try that is
-        under way finishes first, and what it finds takes precedence.
-        """
+        """Ends the wait with `reply`, or with the null of a timeout, unless a try that is under way still finds something."""
         self._last_reply = reply or NULL_ARRAY[self.client.protocol]
         if not self.is_trying:
             self._answer(self._last_reply)
@@ -272,9 +249,7 @@ class Blocked(ReplySink):
         self.leave().reply(reply)
 
     def leave(self) -> Call:
-        """Removes the command from the node's waiters, unblocks its connection, and returns the original call, which the
-        caller has to answer.
-        """
+        """Stops waiting, and returns the original call, which the caller has to answer."""
         if self.is_waiting:
             self._call.node.waiters.remove(self)
         has_waited = self.is_waiting

@@ -30,9 +30,7 @@ def always(*_values: object) -> bool:
 
 @dataclass(eq=False)
 class Function:
-    """Wraps the function of a command on keys (view.py) with what is known of it before it runs, and is the command's handler
-    in the table. Each subclass is one shape: read, step or plan (shapes.py).
-    """
+    """The handler of a command on keys. Each subclass is one shape: read, step or plan (shapes.py)."""
 
     body: Callable[..., Value]
     prepare: Callable[..., Sequence[Any]] | None = None  # takes the arguments of the line, and returns those of `body`
@@ -64,9 +62,7 @@ class Function:
         return view.bucket.conditional(level) if self.conditional_if(*values) else level
 
     def decides(self, view: View, values: Sequence[Any] | None = None) -> bool:
-        """Returns whether the view's command is a deciding step, on which the owners have to agree by Paxos (R12). `values`
-        are its arguments, if they are parsed already. A line that cannot be parsed decides nothing.
-        """
+        """Returns whether the view's command is a deciding step (R12). `values` are its arguments, if they are parsed already."""
         if not self.may_decide or self.decides_if is always:
             return self.may_decide
         try:
@@ -76,11 +72,8 @@ class Function:
         return self.conditional_if(*values) or self.decides_if(*values)
 
     def as_shared(self, view: View) -> Request | None:
-        """Returns the command line to put into a step that it shares with its neighbours in a pipeline (shared_step.py), or
-        None if it cannot share one.
-
-        A command can share a step only if it would be one step at its client's level when sent alone. Raises a Failure if the
-        line cannot be parsed.
+        """Returns the line to put into a shared step (shared_step.py), or None unless the command alone would be one step at its
+        client's level. Raises a Failure if the line cannot be parsed.
         """
         return None
 
@@ -93,9 +86,7 @@ class Function:
         return False
 
     def flagged_keys(self, view: View, keys: Sequence[bytes]) -> Sequence[bytes]:
-        """Returns those of `keys` that the view's command makes linearizable if it changes them, because it has a condition
-        on them (V10).
-        """
+        """Returns those of `keys` that the view's command makes linearizable if it changes them (V10)."""
         try:
             values = self.parse(view)
         except Failure:  # That will be its reply.
@@ -103,9 +94,7 @@ class Function:
         return keys[:1] if self.conditional_if(*values) else keys[1:2] if self.target_conditional_if(*values) else ()
 
     def is_long(self, line: Request) -> bool:
-        """Returns whether the line has so many members that a transaction does not parse it before it runs. Such a command
-        needs nothing special of its transaction.
-        """
+        """Returns whether the line has so many members that a transaction does not parse it before it runs."""
         return False
 
     def reads_first(self, values: Sequence[Any]) -> bool:
@@ -125,18 +114,14 @@ class Function:
         return False
 
     def variant(self, **keywords: object) -> Function:
-        """Returns a copy of the command with fixed values for its keyword-only parameters. For example, LPUSH is
-        `push.variant(left=True)`.
-        """
+        """Returns the command with fixed values for its keyword-only parameters, as in `push.variant(left=True)`."""
         if self.prepare is not None:
             return replace(self, prepare=partial(self.prepare, **keywords))
         return replace(self, body=partial(self.body, **keywords))
 
 
 def function_of(table: CommandTable, line: Request) -> Function | None:
-    """Returns the function of the command on keys that a line names. Returns None if the command is unknown, or is about the
-    connection, the node or a whole bucket.
-    """
+    """Returns the function of the command that a line names, or None unless that is a command on keys."""
     command = table.find(line[0])
     if command is not None and command.subcommands:
         command = table.innermost(line)[0]

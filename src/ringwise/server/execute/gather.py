@@ -15,11 +15,7 @@ from ringwise.server.execute.call import Call
 
 
 class Gather(Collector):
-    """Collects the outcomes of `count` reads or writes of one command, and then calls `done`. If an operation has failed, it
-    calls `failed` instead, or by default answers the command with the error.
-
-    If a callback raises a Failure, the command is answered with that error.
-    """
+    """Collects the outcomes of `count` reads or writes, and then calls `done`, or `failed` if any has failed."""
 
     def __init__(
         self,
@@ -57,25 +53,19 @@ class Gather(Collector):
         return self.call.holds_on(index, deliver)
 
     def worst(self) -> Failure:
-        """Returns the failure to report to the client: one that leaves the outcome unknown if there is any, and else a
-        refusal.
-        """
+        """Returns the failure to report: one that leaves the outcome unknown if there is any, and else a refusal."""
         return min(self.failures.values(), key=is_refusal)
 
 
 class OwnOrOutlines(Gather):
-    """Collects reads for a command that can do with an outline, without the members, of a large collection that this node
-    lacks.
-    """
+    """Collects reads for a command that can do with the outline of a large collection that this node lacks."""
 
     def need(self) -> int:
         return OUTLINE
 
 
 class Outlines(OwnOrOutlines):
-    """Collects reads for a command that needs no members of collections. It keeps only the outline of a large one, because
-    the command may name hundreds.
-    """
+    """Collects reads, and keeps only the outlines of large collections, because the command may name hundreds."""
 
     def found(self, index: int, record: bytes) -> None:
         try:

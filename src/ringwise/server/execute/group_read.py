@@ -20,26 +20,20 @@ NOT_READ = "the owner that was asked has not answered, nothing was changed; try 
 
 
 def reads_here(node: Node, level: Level) -> bool:
-    """Returns whether this node can read a key of its selected bucket with `read_as_step`: the bucket is grouped, this node
-    owns it, and the level is not linearizable.
-
-    It cannot while key events are on, because steps then go to the first owner (R13).
-    """
+    """Returns whether this node can use `read_as_step`. With key events on, steps go to the first owner instead (R13)."""
     bucket = node.bucket
     is_owner = bucket.grouped and node.id in node.topology.serving[bucket.slots[0]]
     return is_owner and not (level.linearizable or bucket.has_events)
 
 
 def read_as_step(node: Node, key: bytes, level: Level, sink: Sink, index: int, may_repeat: bool = True) -> None:
-    """Reads a key of a grouped bucket by a step that changes nothing, and passes the record to `sink.found`. With
-    `may_repeat`, a step whose outcome is unknown is run once more.
-    """
+    """Reads a key by a step that changes nothing, and passes the record to `sink.found`."""
     # hot path
     node.run(key, READ, level, _Reader(node, key, level, sink, node.now.wall_ms, may_repeat), index)
 
 
 class _Reader(Struct, Sink, eq=False):
-    """Is the sink of a step that only reads a key. It passes the record on to `sink` as the outcome of a read."""
+    """The sink of a step that only reads a key. It passes the record on to `sink` as the outcome of a read."""
 
     node: Node
     key: bytes
@@ -73,9 +67,7 @@ class _Reader(Struct, Sink, eq=False):
         return self.began_ms < life.ends_ms <= self.node.now.wall_ms
 
     def failed(self, index: int, error: Failure) -> None:
-        """Passes a refusal on to the sink. After an unknown outcome, it repeats the read once, and then fails with Busy: the
-        unknown outcome concerns only the writes that have shared the read's lease.
-        """
+        """Repeats the read once after an unknown outcome, which concerns only the writes that have shared its lease."""
         if is_refusal(error):
             self.sink.failed(index, error)
         elif self.may_repeat:

@@ -47,7 +47,7 @@ NEEDS_MUTEX = b"?"  # begins the outcome of a step that has done nothing, becaus
 
 
 class Task(Struct, array_like=True, gc=False):
-    """Describes what a step on one group is to do, in the form in which it is sent to an owner."""
+    """What a step on one group is to do, in the form in which it is sent to an owner."""
 
     key: bytes
     is_several: bool
@@ -66,9 +66,7 @@ class Task(Struct, array_like=True, gc=False):
     is_whole: bool = False  # the lines together cannot merge, even if each of them can (R23)
 
     def of_client(self, client: Client) -> Task:
-        """Adds to the task what its scripts have to know of the client: the user whose rights they have, and whether the
-        bucket is full. Returns the task itself. Only a client whose commands are screened needs this.
-        """
+        """Adds what scripts have to know of a screened client, and returns the task itself."""
         self.user = b"" if client.login.rights.is_unlimited else client.login.rights.name or NO_USER
         self.is_full = client.node.bucket.is_full
         return self
@@ -86,9 +84,7 @@ PACKED = msgpack.encode(Result({}, [], []))[0]  # the first byte of a result, an
 
 
 def result_of(outcome: bytes) -> Result:
-    """Decodes the outcome of a step on a group into a `Result`. A step of one line, without watched keys or messages, has
-    just its encoded reply as its outcome.
-    """
+    """Decodes the outcome of a step. That of one line without watched keys or messages is just the encoded reply."""
     return _RESULT.decode(outcome) if outcome[0] == PACKED else Result({}, [outcome], [[]])
 
 
@@ -107,7 +103,7 @@ class Discarded(Refused):
 
 
 class GroupView(View):
-    """Is the view through which commands and scripts read and change any key of one group, inside a step."""
+    """The view through which a step reads and changes any key of its group."""
 
     table: CommandTable
     working_copies: WorkingCopies
@@ -147,9 +143,7 @@ class GroupView(View):
         return reply_to(self, function, values)
 
     def error_reply(self, failure: Failure) -> bytes:
-        """Returns the encoded error reply for a failed command. If the command has met a limit, even after some of its
-        writes, it raises OverLimit instead, which ends the step and which no script can catch.
-        """
+        """Returns the error reply, but raises OverLimit, which ends the step and which no script can catch."""
         cause = failure.__cause__ if isinstance(failure, FailedAfterWrite) else failure
         if isinstance(cause, OverLimit):
             raise cause
@@ -173,9 +167,7 @@ class GroupView(View):
         return record
 
     def fetch(self, keys: Sequence[bytes]) -> None:
-        """Touches all these keys at once, so that a single read from the owners brings them all, however early the command
-        ends.
-        """
+        """Touches all these keys, so that one read from the owners brings them all, however early the command ends."""
         for key in keys:
             self.read(key)
 
@@ -225,22 +217,16 @@ class GroupView(View):
         return super().write(key, write)
 
     def listed(self, pattern: bytes) -> list[bytes]:
-        """Returns all keys of the group, which the caller has to match against the pattern. Raises OutOfReach unless the
-        bucket is grouped.
-        """
+        """Returns all keys of the group, whatever the pattern. Raises OutOfReach unless the bucket is grouped."""
         if not self.bucket.grouped:
             raise OutOfReach(self.bucket)
         return self.working_copies.keys()
 
     def note_time(self) -> None:
-        """Notes that a script asks for TIME. On one group there is nothing to do, because the lease has made this step's time
-        later than that of all earlier steps.
-        """
+        """Does nothing, because the lease has made this step's time later than that of all earlier steps on the group."""
 
     def begin_script(self) -> AbstractContextManager[None]:
-        """Resets the time and the count of pending bytes for a new script. Returns the context within which the script may
-        take a Lua state.
-        """
+        """Resets the state of a script, and returns the context within which the next one may take a Lua state."""
         if self.time or self.pending_bytes:
             self.time = None
             self.pending_bytes = 0
@@ -249,7 +235,7 @@ class GroupView(View):
 
 
 class GroupStep(WideStep):
-    """Is a step that runs the command lines of a `Task` on one group of keys. `result_of` decodes its outcome."""
+    """A step that runs a `Task`. `result_of` decodes its outcome."""
 
     _node: Node
     _table: CommandTable
@@ -267,9 +253,6 @@ class GroupStep(WideStep):
 
     @property
     def decides(self) -> bool:
-        """Returns whether the owners have to agree on this step by Paxos (R12). They have to if it may write and has several
-        keys, a watched key, a script or a deciding command.
-        """
         # hot path
         task = self.task
         if task.only_reads or task.watched or task.is_several or task.is_whole:
@@ -387,11 +370,8 @@ class GroupStep(WideStep):
         return self._ticket
 
     def _ask_for_agreement(self, working_copies: WorkingCopies, savepoint: int) -> None:
-        """Handles a step that has had a condition, but has run without the owners' agreement. Raises NeedsSync if the step
-        has to run again and make its key linearizable.
-
-        A condition makes its key linearizable, unless it shares a script or a transaction with other keys. Such a step
-        passes, or gets ConditionNotChecked if a fallback node has counted. A step that a pipeline shares gets NoStep.
+        """Raises NeedsSync if a step that has had a condition has to run again, and make its key linearizable. A condition that
+        shares a script or a transaction with other keys passes, unless a fallback node has counted.
         """
         if self.task.is_pipeline:
             raise NoStep("each condition has to be agreed by itself")
@@ -406,9 +386,7 @@ class GroupStep(WideStep):
 
 
 def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
-    """Rebuilds a step of commands from the arguments that another node has sent. Their number tells the kind: a command on
-    one key, a step on a group, or a query.
-    """
+    """Rebuilds a step from the arguments that another node has sent. Their number tells its kind."""
     if len(arguments) == 1:
         return KeyStep.forwarded(table, node, arguments[0])
     if len(arguments) == 3:
@@ -417,9 +395,7 @@ def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
 
 
 def fingerprint_of(working_copy: WorkingCopy) -> bytes:
-    """Returns the fingerprint of a key for WATCH. It changes with each write of the key, at its expiry, and when its bucket
-    is emptied.
-    """
+    """Returns the fingerprint for WATCH, which changes with each write, at the expiry, and when the bucket is emptied."""
     if working_copy.record in (b"", ONLY_LINEARIZABLE_FLAG):
         return ABSENT + working_copy.bucket.row_key(b"")
     return b"+" + xxh3_128_digest(

@@ -18,12 +18,7 @@ def is_one_group(bucket: Bucket, keys: Collection[bytes]) -> bool:
 
 
 def keys_of_step(call: Call) -> list[bytes]:
-    """Returns the keys of a command if it runs as one step on their group, and else an empty list.
-
-    A command runs so if all its keys are in one group, and either the bucket is grouped or the command has several keys with
-    a hash tag. Exceptions are commands above ARGUMENTS_MAX or BYTES_MAX, Ringwise's own commands, and all commands in a
-    bucket that has a merge function.
-    """
+    """Returns the keys of a command if it runs as one step on their group, and else an empty list."""
     bucket = call.node.bucket
     command = call.command
     line = call.arguments
@@ -43,28 +38,22 @@ def keys_of(call: Call) -> list[bytes]:
 
 
 def may_cross(client: Client) -> bool:
-    """Returns whether the client's steps may span several groups of keys. They may not in a grouped bucket, nor on the
-    cluster port, where a client of Redis Cluster expects the error.
-    """
+    """Returns whether the client's steps may span groups. On the cluster port, a client expects the error instead."""
     return not (client.node.bucket.grouped or client.profile.on_cluster_port)
 
 
 def has_majority(level: Level) -> bool:
-    """Returns whether steps at this level may wait for a majority of the owners. Returns False for a local level, or one with
-    R or W of 1, by which the client has chosen speed or availability.
-    """
+    """Returns False for a level by which the client has chosen speed or availability, and so waits for no majority."""
     return level.read_scope != LOCAL and level.write_scope != LOCAL and 1 not in (level.r, level.w)
 
 
 def wants_one_moment(bucket: Bucket, level: Level) -> bool:
-    """Returns whether a command that reads or deletes several keys tries to be one transaction (R23). It does not if that would
-    take it to another data centre by default.
+    """Returns whether a read or deletion of several keys tries to be one transaction (R23). It does not if that would take it to
+    another data centre by default.
     """
     return not (level.is_default or bucket.prefers_availability(level))
 
 
 def moves_across(call: Call) -> bool:
-    """Returns whether a command that moves data between groups, such as RENAME, should run as one transaction rather than as
-    several steps. That needs a level with a majority, a bucket whose conditions are agreed, and a client that `may_cross`.
-    """
+    """Returns whether a move between groups, such as RENAME, runs as one transaction rather than as several steps."""
     return has_majority(call.level) and call.node.bucket.rules.conditions == "agreed" and may_cross(call.client)

@@ -32,7 +32,7 @@ _FORWARDED = msgpack.Decoder(tuple[int, int, list[bytes], dict[bytes, bytes] | N
 
 
 class KeyView(View):
-    """Is the view of the one key that a step changes. `records` has other keys, which were read before the step."""
+    """The view of the one key that a step changes. `records` has other keys, which were read before the step."""
 
     working_copy: WorkingCopy
 
@@ -50,9 +50,7 @@ class KeyView(View):
 
 
 def reply_to(view: View, function: Function | None, values: Sequence[Any] | None = None) -> bytes:
-    """Runs the view's command by calling its function, and returns the encoded reply, which may be an error. `values` are the
-    command's arguments, if they are parsed already.
-    """
+    """Runs the view's command, and returns its encoded reply or error. `values` are its arguments, if they are parsed already."""
     # hot path
     if function is None:  # it comes from a later version
         return error(unknown_command(view.arguments))
@@ -68,7 +66,7 @@ def reply_to(view: View, function: Function | None, values: Sequence[Any] | None
 
 
 class KeyStep(Step):
-    """Is a step that runs one command on one key. Its outcome is the encoded reply."""
+    """A step whose outcome is the encoded reply of its command."""
 
     _arguments: Request
     sent: View  # as the node of the client saw it

@@ -42,11 +42,8 @@ def check_reply_size(size: int) -> None:
 
 
 def array_reply(header: bytes, count: int, elements: Iterable[bytes], stored_bytes: int = 0) -> Encoded | Pieces:
-    """Returns a reply that consists of `header` and `count` encoded elements: whole if it is short, and else as pieces that
-    are made on demand.
-
-    A worker thread may take the elements from the iterable later, so the iterable must not pause. `stored_bytes` is the size
-    of the collection, if the reply has all of it.
+    """Returns a reply of `header` and `count` encoded elements, in pieces if it is long. A worker thread may take the elements,
+    so the iterable must not pause. `stored_bytes` is the size of the collection, if the reply has all of it.
     """
     left = iter(elements)
     if count <= PIECE_ELEMENTS:
@@ -74,9 +71,7 @@ def _pieces(elements: Iterator[bytes], first: bytes) -> Iterator[bytes]:
 
 
 def concatenated(parts: Sequence[bytes | Pieces]) -> Encoded | Pieces:
-    """Joins several encoded parts into one reply, which comes in pieces if any part does. No part may be empty, or a ticket
-    for a reply that another node keeps.
-    """
+    """Joins encoded parts into one reply, which comes in pieces if any part does. No part may be empty or a ticket."""
     if long := [each for each in parts if isinstance(each, Pieces)]:
         pieces = chain.from_iterable(each.left if isinstance(each, Pieces) else (each,) for each in parts)
         return Pieces(pieces, sum(each.stored_bytes for each in long))
@@ -84,17 +79,13 @@ def concatenated(parts: Sequence[bytes | Pieces]) -> Encoded | Pieces:
 
 
 def joined(reply: Pieces) -> bytes:
-    """Joins the pieces of a long reply into one string, for a step that needs it whole. It pauses for other clients meanwhile
-    (B6), and raises OverLimit beyond `REPLY_BYTES_MAX`.
-    """
+    """Joins the pieces of a reply, and pauses meanwhile (B6). Raises OverLimit beyond `REPLY_BYTES_MAX`."""
     check_reply_size(reply.stored_bytes)
     return b"".join(within_limit(paced(reply.left, 2)))
 
 
 def within_limit[S: (bytes, bytes | None)](strings: Iterable[S], uncounted_bytes: int = 0) -> list[S]:
-    """Returns the strings as a list. Raises OverLimit as soon as their total size, less `uncounted_bytes`, exceeds
-    `REPLY_BYTES_MAX`.
-    """
+    """Returns the strings as a list. Raises OverLimit once their size, less `uncounted_bytes`, exceeds `REPLY_BYTES_MAX`."""
     found = []
     size = -uncounted_bytes
     for each in strings:
@@ -105,9 +96,7 @@ def within_limit[S: (bytes, bytes | None)](strings: Iterable[S], uncounted_bytes
 
 
 def most_members(size: int, count: int) -> int | None:
-    """Returns how many members of average size fit into one whole reply, for a collection of `size` bytes and `count`
-    members. Returns None if all of them fit.
-    """
+    """Returns how many of `count` members with `size` bytes in all fit into a whole reply, or None if all of them fit."""
     return None if size <= REPLY_BYTES_MAX else max(1, count * REPLY_BYTES_MAX // size)
 
 
@@ -135,9 +124,7 @@ def _from_worker(node: Node, pieces: Iterator[bytes], then: Then) -> None:
 
 
 class LongReply:
-    """Answers a call with a reply that may be too long to hold in memory. Its parts are encoded bytes, pieces that are made
-    on demand, or tickets for replies that a node keeps.
-    """
+    """Answers a call with a reply whose parts are encoded bytes, `Pieces` or tickets."""
 
     def __init__(self, call: Call, parts: Sequence[bytes | Pieces]) -> None:
         self._call = call.for_long_reply()
@@ -199,11 +186,7 @@ class LongReply:
         self._client.replies.count_collected(len(piece))
 
     def _collect(self, piece: bytes | Failure) -> None:
-        """Adds the next piece to a reply that has to be whole, and asks for more. An empty piece completes the reply; a
-        Failure, or too many bytes, ends it with an error.
-
-        The commands of a MULTI run side by side, so they share the limit.
-        """
+        """Adds a piece to a reply that has to be whole. The commands of a MULTI run side by side, so they share the limit."""
         if isinstance(piece, Failure):
             has_written = "write" in self._call.command.flags
             self._end(error((UnknownOutcome(1, 1, str(piece)) if has_written else piece).reply()))

@@ -52,16 +52,12 @@ MemberPairs: TypeAlias = Annotated[Sequence[bytes], MEMBER_PAIRS]
 
 
 def integer(*trouble_and_limits: Any) -> Convert:
-    """Returns a converter that parses an integer argument. It takes the optional arguments of `integer_of`: the text of the
-    error, and the least and the greatest value.
-    """
+    """Returns a converter for an integer. It takes the optional arguments of `integer_of`."""
     return lambda _view, text: integer_of(text, *trouble_and_limits)
 
 
 def choice(trouble: str = SYNTAX, /, **meanings: object) -> Convert:
-    """Returns a converter that accepts one of the words that are given as keywords, in any letter case, and returns its
-    meaning. For any other word, the converter raises CommandError with the text `trouble`.
-    """
+    """Returns a converter from the words given as keywords to their meanings. Any other word gets the error `trouble`."""
     by_word = {word.encode(): meaning for word, meaning in meanings.items()}
 
     def convert(_view: View, word: bytes) -> object:
@@ -95,9 +91,7 @@ class Rest:
 
 @dataclass(frozen=True)
 class Late[T]:
-    """Holds arguments, or their parsing error, until the command asks for them. Redis checks some arguments only after it has
-    read the key: HSCAN of an absent key accepts any options.
-    """
+    """Arguments whose error counts only when the command asks for them: HSCAN of an absent key accepts any options."""
 
     _outcome: T | Failure
 
@@ -108,9 +102,7 @@ class Late[T]:
 
 
 class OneOf:
-    """Marks a field of `Options` that is set by one of several words, which exclude each other. If a word's meaning is a
-    function, that function converts the next word.
-    """
+    """Marks a field that one of several exclusive words sets. A meaning that is a function converts the next word."""
 
     def __init__(self, **meanings: object) -> None:
         self.meanings = meanings
@@ -121,18 +113,14 @@ class AnyOf(OneOf):
 
 
 def followed(meaning: object) -> Convert:
-    """Returns a converter for an option of `OneOf` that takes an argument. The field gets the pair of `meaning` and that
-    argument.
-    """
+    """Returns a converter for `OneOf` that gives the field the pair of `meaning` and the option's argument."""
     return lambda _view, word: (meaning, word)
 
 
 class Options:
-    """Is the base class for the named options of a command. Each field of a subclass is an option, and its name is the
-    option's word.
-
-    A `bool` stands alone, a tuple takes as many words as its default has, and any other type takes one. Of a repeated option,
-    the last one counts.
+    """The named options of a command. Each field of a subclass is an option, and its name is the option's word. A `bool` stands
+    alone, a tuple takes as many words as its default has, and any other type takes one. Of a repeated option, the last one
+    counts.
     """
 
     # By word: the field, how many words follow, the meaning or their converter, and the marks.
@@ -165,9 +153,7 @@ class Options:
 
     @classmethod
     def of(cls, view: View | Call, words: Sequence[bytes]) -> Self:
-        """Parses these words as options, and returns them. It serves commands whose arguments no `Parser` reads. Raises a
-        Failure for a wrong option.
-        """
+        """Parses these words as options, for a command whose arguments no `Parser` reads."""
         values: list[Any] = list(words)
         cls.read(view, values, 0)
         options: Self = values[0]
@@ -175,11 +161,7 @@ class Options:
 
     @classmethod
     def read(cls, view: View | Call, values: list[Any], at: int, is_last: bool = True) -> None:
-        """Parses the options that begin at `values[at]`, and replaces their words in `values` with one instance of this
-        class. Raises CommandError for a wrong option.
-
-        Unless `is_last`, other arguments may follow, and the options end before the first unknown word.
-        """
+        """Replaces the options from `values[at]` on with an instance. Unless `is_last`, they end at the first unknown word."""
         # hot path
         options = cls()
         end = at
@@ -213,9 +195,7 @@ class Options:
 
 
 class Parser:
-    """Parses command lines into the arguments of `body`, by the annotations of its parameters. If there is a `prepare`, the
-    line is parsed for that function, which returns the arguments of `body`.
-    """
+    """Parses lines into the arguments of `body`, or into those of `prepare`, which then returns the arguments of `body`."""
 
     def __init__(self, body: Callable[..., object], prepare: Callable[..., Sequence[Any]] | None) -> None:
         self._prepare = prepare
@@ -238,9 +218,7 @@ class Parser:
         self._defaults = None if Parameter.empty in defaults else defaults
 
     def parse(self, view: View) -> Sequence[Any]:
-        """Returns the parsed arguments of the view's command line. Raises a Failure for a wrong argument. The command table
-        has already checked their number.
-        """
+        """Returns the arguments of the view's line, whose number the table has checked. Raises a Failure for a wrong argument."""
         # hot path
         values: list[Any] = view.arguments[1:]
         for at, convert in self._converters:
@@ -257,9 +235,7 @@ class Parser:
         return values if self._prepare is None else self._prepare(view, *values)
 
     def members(self, values: Sequence[Any]) -> Names:
-        """Returns the members or fields that the parsed arguments name, if the command concerns only those. Returns None if
-        it may concern any member of its key.
-        """
+        """Returns the members or fields that the arguments name, or None if the command may concern any member."""
         for at, each, marks in self._members:
             if MEMBER in marks:
                 return list(values[at:]) if each.kind is Parameter.VAR_POSITIONAL else [values[at]]
@@ -325,9 +301,7 @@ def _reader(hint: Any, default: object, is_last: bool) -> Reader:
 
 
 def _leading(options: type[Options]) -> Reader:
-    """Returns a reader for options that come before other arguments, as in ZADD. A line without any option costs only one
-    look-up.
-    """
+    """Returns a reader for options that come before other arguments, as in ZADD. Without any, it costs one look-up."""
     words = options._words
     none = options()
 

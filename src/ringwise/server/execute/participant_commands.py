@@ -48,9 +48,7 @@ _BLIND: dict[str, Callable[..., object]] = {name_of(strings.set_): strings.overw
 
 
 class ItemView(GroupView):
-    """Runs the items of a transaction across groups: command lines, reads and operations. It works on the working copies of a
-    participant, or on the copies that the coordinator has fetched.
-    """
+    """The view on which items run."""
 
     seed: int = 0  # seeds the random choices of the present item, so that a repetition makes the same ones
 
@@ -111,9 +109,7 @@ class ItemView(GroupView):
         )
 
     def read(self, key: bytes) -> bytes:
-        """Returns the record of a key as the transaction sees it. Whether a linearizable key has expired is judged by the
-        transaction's time, because the coordinator's clock may be ahead of this node's (R7).
-        """
+        """Judges the expiry of a linearizable key by the transaction's time, which may be ahead of this node's clock (R7)."""
         # hot path
         record = super().read(key)
         is_flagged = self.working_copies.is_linearizable and is_linearizable(record)
@@ -121,9 +117,7 @@ class ItemView(GroupView):
 
 
 def _operate(view: GroupView, key: bytes, name: str, kind: str, arguments: tuple[bytes | int, ...]) -> bytes:
-    """Applies the operation called `name` to a key, and announces key events of the given `kind`, if any. Returns its result
-    in msgpack; that is nil unless the result is a number or serves as a reply.
-    """
+    """Applies an operation, and announces key events of `kind`. Returns its result in msgpack if that serves as a reply."""
     view.arguments = []
     operation = _BLIND.get(name) or OPERATIONS[name]
     run = partial(view.apply, key, operation, *arguments)

@@ -13,9 +13,7 @@ from ringwise.wire.replies import Value
 
 
 def planned(body: Callable[..., Value]) -> Handler:
-    """Returns a handler that parses a command's arguments by the parameters of `body` (parser.py), runs `body` on a fiber
-    (plan.py), and replies with its result. `body` gets the call in place of a view.
-    """
+    """Returns a handler that parses the arguments of `body` (parser.py), runs it on a fiber, and replies with its result."""
     parse = Parser(body, None).parse
 
     def handler(call: Call) -> None:

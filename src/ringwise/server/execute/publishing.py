@@ -29,10 +29,8 @@ def mutex_for(call: Call, level: Level, needed: int = AMONG_LOCAL) -> int:
 
 
 def take_mutex(view: PlanView, key: bytes, mutex: int) -> Leave:
-    """Waits for the mutex that orders the messages of steps on the group of `key`, and returns the function that releases it.
-    It first waits for the earlier commands of the connection, whose messages and writes have to come first.
-
-    A command whose client is gone may never end. So its mutex is released within a request timeout.
+    """Waits for the connection's earlier commands and then for the mutex of a group, and returns the function that releases it.
+    If the client is gone, the command may never end, so the mutex is released within a request timeout.
     """
     call = view.call
     level = LOCAL_QUORUM if mutex == AMONG_LOCAL else QUORUM
@@ -59,14 +57,10 @@ def channels_of(published: Sequence[Request]) -> set[Channel]:
 
 
 class StepMutexes:
-    """Holds the mutexes that one step across groups needs in order to publish: one for each group of keys that it uses.
-    Groups are given by their names.
-    """
+    """The mutexes that one step across groups holds in order to publish."""
 
     def __init__(self, view: PlanView, groups: Iterable[bytes]) -> None:
-        """Begins without any mutex. `groups` are those that the step is likely to use, whose mutexes `take_wanted` takes
-        first.
-        """
+        """`groups` are those that the step is likely to use."""
         self._node = view.node
         self._bucket = view.bucket
         self._wanted = set(groups)  # The step takes the mutexes of these groups before it runs.
@@ -78,16 +72,12 @@ class StepMutexes:
         return bool(self._wanted) and not self._held
 
     def take_wanted(self) -> None:
-        """Waits for the mutexes of the groups that the step is expected to use, in the order of their names. The step must
-        not have locked any group yet, or it could deadlock.
-        """
+        """Waits for the mutexes of the expected groups. The step must not have locked any group yet, or it could deadlock."""
         for group in sorted(self._wanted):
             wait(partial(self._enter, [group], True))
 
     def take_rest(self, used: Collection[bytes]) -> bool:
-        """Takes the missing mutexes of the groups that the run has used, and returns True. If another step holds one of them,
-        it releases all mutexes and returns False; the step then has to begin again.
-        """
+        """Takes the missing mutexes of the used groups. If another step holds one, it releases all and returns False."""
         missing = sorted(group for group in used if group not in self._held)
         for at in range(0, len(missing), AT_ONCE):
             some = missing[at : at + AT_ONCE]
@@ -99,9 +89,7 @@ class StepMutexes:
         return True
 
     def leave(self, published: Sequence[Request] = ()) -> None:
-        """Releases all mutexes that the step holds. If it has `published` messages, that happens as soon as the nodes of the
-        subscribers have them.
-        """
+        """Releases all mutexes, as soon as the nodes of the subscribers have the `published` messages."""
         ends = [*self._held.values()]
         self._held = {}
         self._term += 1
@@ -117,9 +105,7 @@ class StepMutexes:
             self._node.after(1, partial(self._end, ends[AT_ONCE:]))
 
     def _enter(self, groups: list[bytes], may_queue: bool, then: Callable[[], None]) -> None:
-        """Asks for the mutexes of these groups, and calls `then` once, when all are held. Unless `may_queue`, it calls `then`
-        early if a request has to queue behind another step.
-        """
+        """Calls `then` once these mutexes are held. Unless `may_queue`, it does so early if a request has to queue."""
         term = self._term
         awaited = set(groups)
         calls = [then]

@@ -41,21 +41,13 @@ _LINE = msgpack.Decoder(list[bytes])
 
 
 def query[R: Encoded | Pieces](body: Callable[..., R]) -> Callable[..., R]:
-    """Registers a function as a query, which an owner of a large collection can run for another node, and returns it
-    unchanged.
-
-    The function takes a view, a key and further bytes. Nodes send its name, so it must not be renamed (T6).
-    """
+    """Registers a function of a view, a key and further bytes as a query. Nodes send its name, so it must not be renamed (T6)."""
     _FUNCTIONS[body.__name__.encode()] = Function(body)
     return body
 
 
 def run_query[R: Encoded | Pieces](view: View, body: Callable[..., R], key: bytes, *arguments: bytes) -> R | bytes:
-    """Runs the query `body` on a key that `fetch_outlines` has fetched, and returns the encoded result.
-
-    The query runs here if this node has the whole record. Otherwise an owner runs it, and the result may be a ticket for a
-    long reply that the owner keeps.
-    """
+    """Runs a query on a key that `fetch_outlines` has fetched: here, or at an owner, whose result may be a ticket."""
     if view.is_atomic and is_outline(view.read(key)):  # in a step across groups (R17)
         if view.node.topology.allows(Format.QUERY_ITEMS):
             return view.ask_leaseholder(key, body.__name__.encode(), arguments)
@@ -69,22 +61,19 @@ def run_query[R: Encoded | Pieces](view: View, body: Callable[..., R], key: byte
 
 
 def reply_to_query(view: View, key: bytes, name: bytes, arguments: Sequence[bytes]) -> bytes:
-    """Runs the query with this name on a view that has the whole record, and returns its encoded result."""
     reply = _FUNCTIONS[name].body(view, key, *arguments)
     return view.long_reply(reply) if isinstance(reply, Pieces) else cast("bytes", reply)
 
 
 def ask_owner(view: PlanView, key: bytes, line: Request, form: int = COMMAND) -> tuple[bool, bytes]:
-    """Has an owner of the key run a read command or a query, and waits for it. Returns whether the key exists, and the
-    encoded reply, or a ticket with which a long reply is fetched.
-    """
+    """Has an owner run a read, and returns whether the key exists, and the encoded reply or its ticket."""
     arguments = msgpack.encode(line), view.protocol, form
     outcome = view.outcome(partial(view.node.reads.at_owner.ask, key, arguments, view.call.level, bucket=view.bucket))
     return bool(outcome[0]), outcome[1:]
 
 
 class ForwardedQuery(Query, kw_only=True):
-    """Is a read of a large collection that another node has sent to this owner."""
+    """A query that another node has sent to this owner."""
 
     node: Node
     function: Function | None
@@ -111,9 +100,7 @@ class ForwardedQuery(Query, kw_only=True):
 
 
 class _Run(Struct, Sink, eq=False):
-    """Is the sink of the owner's read for a forwarded query. It runs the query on the record that is found, and passes the
-    reply on.
-    """
+    """The sink of the owner's read, which runs the query on the record that is found."""
 
     _query: ForwardedQuery
     _key: bytes
@@ -147,9 +134,6 @@ class _Run(Struct, Sink, eq=False):
         )
 
     def _answer(self, view: View) -> None:
-        """Runs the query on the view, and passes its outcome to the sink. A damaged page or an unexpected exception is
-        reported as a failure. After a damaged page, the sender asks another owner.
-        """
         try:
             outcome = view.node.long_steps.run(self._bucket.slot_of(self._key), self._outcome, view)
         except PageUnreadable as fault:

@@ -30,9 +30,7 @@ CHANGES_AT_ONCE = 100  # a few milliseconds
 
 
 class Renaming(NamedTuple):
-    """Finishes the RENAME or MOVE of a collection that has been copied, by applying the later changes of the source to the
-    copy.
-    """
+    """Applies the later changes of a source to its copy."""
 
     view: PlanView
     role: str
@@ -42,11 +40,9 @@ class Renaming(NamedTuple):
     expiry_ms: int
 
     def end_large(self, copied: bytes) -> None:
-        """Brings the target up to date with a large source, and deletes the source. `copied` is the source's record as it was
-        copied.
-
-        The changes follow in rounds, until so few have come meanwhile that the step which deletes the source can return them.
-        Raises OverLimit if that does not happen within `ROUNDS_MAX` rounds.
+        """Brings the target up to date with a large source, which was `copied` as this record, and deletes the source. The
+        changes follow in rounds, until so few have come meanwhile that the step which deletes the source can return them. Raises
+        OverLimit if that does not happen within `ROUNDS_MAX` rounds.
         """
         view = self.view
         for _ in range(ROUNDS_MAX):
@@ -63,9 +59,7 @@ class Renaming(NamedTuple):
             self.end(copied, unseen, has_all_gone)
 
     def _follows(self, later: bytes, copied: bytes) -> bool:
-        """Returns whether the record `later` of the source succeeds the record `copied`, so that the members which it lacks
-        were really removed. It might instead come from an owner that has missed them.
-        """
+        """Returns whether the members that `later` lacks were really removed since `copied`, and not just missed by an owner."""
         view = self.view
         if is_replaced(self.role, later, view.wall_ms):
             return False
@@ -76,9 +70,8 @@ class Renaming(NamedTuple):
         return before.isdisjoint(now) and view.call.level.r != 1 and not view.sloppy
 
     def end(self, copied: bytes, unseen: bytes, has_all_gone: bool = False) -> None:
-        """Applies to the target the last changes that the deletion of the source has found. `unseen` is a record with these
-        changes, and `copied` the record that the target already reflects. Unless `has_all_gone`, only the changes that take
-        something away are applied.
+        """Applies the changes in `unseen`, which the deletion of the source has found. Unless `has_all_gone`, it applies only
+        those that take something away.
         """
         last = self._in_worker(partial(versions.merge, copied, unseen))
         changes = changes_between(self.role, copied, last, self.view.wall_ms)

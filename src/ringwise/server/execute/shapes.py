@@ -62,9 +62,7 @@ _OF_ABSENT_KEYS = tuple(each + b"\r\n" for each in b"$-1 _ *-1 *0 %0 ~0 :0 :-2 +
 
 @dataclass(eq=False)
 class ReadFunction(Function):
-    """Is a command that only reads, and runs at its client's node once the records are there. A long one pauses for other
-    clients, but its reply still shows one moment.
-    """
+    """A command that only reads. A long one pauses for other clients, but its reply still shows one moment."""
 
     outlines: bool = False  # it needs no members of collections (core/data/merging/outline.py)
     fetches: bool = False  # it may get the outline of a collection that this node lacks, and fetches what it needs
@@ -92,9 +90,7 @@ class ReadFunction(Function):
 
 
 def _read_snapshot(view: PlanView, keys: Sequence[bytes]) -> Value:
-    """Answers a read of several keys by a transaction (R23). Returns None if it has to go key by key, as it does in a bucket
-    that merges or caches what is read.
-    """
+    """Answers a read of several keys by a transaction (R23), or returns None if it has to go key by key."""
     call = view.call
     bucket = view.bucket
     if bucket.merge or bucket.rules.cache_ms or not wants_one_moment(bucket, call.level) or len(keys_of(call)) < 2:
@@ -108,11 +104,6 @@ def _read_snapshot(view: PlanView, keys: Sequence[bytes]) -> Value:
 
 
 def _read(view: PlanView, function: Function, values: Sequence[Any], kind: type[Gather] = Gather) -> Value:
-    """Fetches the keys of a read command, runs its function, counts hits and misses, and answers the call. Equal reads of one
-    key in one turn share their reply (B5).
-
-    Keys of one group are read in one step, and a large collection that this node lacks is read at an owner.
-    """
     call = view.call
     clients = view.call.client.clients
     keys = call.command.keys_of(call.arguments)
@@ -171,8 +162,8 @@ def _encoded_reply(view: PlanView, function: Function, values: Sequence[Any]) ->
 
 
 def _fetch_again(view: PlanView, fault: PageUnreadable, names: Names) -> None:
-    """Waits until a damaged page is repaired, and fetches the view's keys again (S4). Raises the fault's failure if a record
-    has changed, because the reply must not show what later commands of the connection have written.
+    """Waits until a damaged page is repaired, and fetches the keys again (S4). Raises the fault's failure if a record has
+    changed, because the reply must not show what later commands of the connection have written.
     """
     before = view.records
     if not view.call.command.only_reads:  # `fetch` would hold its keys, though later commands have begun
@@ -199,9 +190,7 @@ def _count_miss(view: PlanView, key: bytes) -> None:
 
 
 def _send(call: Call, reply: bytes | Pieces) -> Value:
-    """Answers the call with an encoded reply, and returns `ANSWERED`. A long reply is written by itself in pieces, because
-    joining it with the other replies of its pipeline would copy them all at once.
-    """
+    """Answers the call. A long reply is written by itself, because joining it with the others of its pipeline copies them all."""
     if isinstance(reply, Pieces) or len(reply) > JOINED_BYTES_MAX or reply[0] == _TICKET:
         LongReply(call, [reply]).send()
     else:
@@ -213,9 +202,7 @@ def _send(call: Call, reply: bytes | Pieces) -> Value:
 
 
 class Members(NamedTuple):
-    """Declares that a command ends with any number of members. With many, its step pauses for other clients (B6). Beyond the
-    limits of a transaction, it runs as several commands, each with some of the members.
-    """
+    """Declares that a command ends with any number of members. Beyond the limits of a transaction, it runs in parts."""
 
     width: int = 1  # words of each
     first: Callable[..., int] = lambda _view, *_values: 2  # the position of the first one
@@ -224,9 +211,7 @@ class Members(NamedTuple):
 
 @dataclass(eq=False)
 class StepFunction(Function):
-    """Is a command that reads and changes one key, its first argument, at an owner. It runs only once that key is leased, so
-    its parser should refuse a wrong line before.
-    """
+    """A command on the key in its first argument. Its parser should refuse a wrong line, which saves the lease."""
 
     read_if: When | None = None  # with these arguments it changes nothing, and runs as a read
     splits: Members | None = None
@@ -277,11 +262,7 @@ class StepFunction(Function):
         return self._in_parts(view, members, first)
 
     def _in_parts(self, view: PlanView, members: Members, first: int) -> Value:
-        """Runs a command with very many members as several steps of `MEMBERS_AT_ONCE` members, and returns the combined
-        reply. `first` is the position of the first member in the line.
-
-        Each step has a deadline of its own, and other clients may see the first members before the last ones are there.
-        """
+        """Runs the command as steps of `MEMBERS_AT_ONCE` members, between which other clients may see the key."""
         line = view.arguments
         width = members.width
         total = 0
@@ -303,9 +284,7 @@ class StepFunction(Function):
 
 @dataclass(eq=False)
 class PlanFunction(Function):
-    """Is a command that consists of several reads and steps, for which it uses the view's methods for plans. The fields say
-    when it can run in a simpler or an atomic way. Those that end in `_if` get its parsed arguments.
-    """
+    """A command of several reads and steps. The fields say when it can be simpler or atomic, and get its parsed arguments."""
 
     step_if: When = never  # all of it is one step on its first key
     long_if: When = never  # it is on one key, and goes in parts unless it is in a MULTI
@@ -399,10 +378,8 @@ class PlanFunction(Function):
         return self.body(view, *values)
 
     def _store_in_source(self, view: PlanView, key: bytes, others: list[bytes], values: Sequence[Any]) -> Value:
-        """Runs a command that stores its result in one of its own sources, such as `SUNIONSTORE k k other`. It fetches the
-        other keys, and then runs as one step on `key`, so that no change between its read and its write is lost.
-
-        If the other keys are too large to send with a step, it runs as an ordinary plan.
+        """Runs a command such as `SUNIONSTORE k k other` as one step on `key`, so that no change between its read and its write
+        is lost. If the other keys are too large to send with a step, it runs as an ordinary plan.
         """
         view.fetch_outlines(others)
         if sum(map(whole_size_of, found := view.records.values())) <= BYTES_MAX and any(map(is_outline, found)):
@@ -436,7 +413,7 @@ def across(view: PlanView, copies: bool = False) -> Value:
 
 
 class Deletion(PlanFunction):
-    """Is the command DEL. With one key it needs no plan: its call is the sink of the operation."""
+    """The command DEL. With one key it needs no plan: its call is the sink of the operation."""
 
     # hot path
 
@@ -457,9 +434,7 @@ class Deletion(PlanFunction):
 
 
 class _Declaration:
-    """Is the decorator that declares the shape of a command, such as `@step`. Its optional keywords set the fields of that
-    shape.
-    """
+    """The decorator that declares a shape, such as `@step`. Its optional keywords set the fields of that shape."""
 
     def __init__(self, shape: type[Function]) -> None:
         self._shape = shape

@@ -36,9 +36,7 @@ SCRIPTS_MAX = 16
 
 
 class SharedStep(Sink):
-    """Runs the first `count` of some pipelined commands as one step: as many as can share one. No update of their connection
-    may be under way.
-    """
+    """Runs the first `count` of some pipelined commands as one step. No update of their connection may be under way."""
 
     def __init__(self, client: Client, table: CommandTable, requests: Sequence[Request]) -> None:
         self._client = client
@@ -93,9 +91,7 @@ class SharedStep(Sink):
 
     @property
     def role(self) -> int:
-        """Returns the highest role among the step's commands, which decides for which earlier writes of the connection the
-        step has to wait (connection/waves.py).
-        """
+        """Returns the highest role among the commands, which decides what the step waits for (connection/waves.py)."""
         return max(each.role for each in self._commands)
 
     def _fits(self, key: bytes, first: bytes) -> bool:
@@ -104,9 +100,7 @@ class SharedStep(Sink):
         return 0 < len(key) <= node.config.key_bytes_max and (key == first or is_beside)
 
     def begin(self, began_ms: float, done: Callable[[list[bytes] | None], None]) -> None:
-        """Starts the step. `done` gets one reply for each command, or None if the step was refused and nothing was done.
-        `began_ms` is the time at which the first command was taken up.
-        """
+        """Starts the step. `done` gets one reply for each command, or None if the step was refused."""
         client = self._client
         node = self._client.node
         key = next(iter(self._keys))
@@ -157,9 +151,7 @@ class SharedStep(Sink):
 
 
 def shared_step(client: Client, table: CommandTable, requests: list[Request], start: int) -> SharedStep | None:
-    """Returns a step, not yet started, in which the commands from `requests[start]` on run together. Returns None unless the
-    next command would have to wait for that one, and at least two can share a step.
-    """
+    """Returns the step that the commands from `requests[start]` on can share, or None if fewer than two gain by it."""
     # hot path
     node = client.node
     first = requests[start]
@@ -175,7 +167,5 @@ def shared_step(client: Client, table: CommandTable, requests: list[Request], st
 
 
 def _may_be_forwarded(node: Node) -> bool:
-    """Returns whether a step in the node's grouped bucket may be forwarded to another owner. Such a step may need a receipt,
-    and then holds back all commands behind it (R19).
-    """
+    """Returns whether a step in a grouped bucket may be forwarded. It may then need a receipt, and hold back others (R19)."""
     return node.bucket.has_events or node.id not in node.topology.serving[node.bucket.slots[0]]

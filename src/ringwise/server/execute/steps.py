@@ -40,11 +40,8 @@ NOT_ONE = Result({}, [], [])  # the lines are not one step, and have not run
 
 
 def run_step(view: PlanView, step: Lines) -> Result:
-    """Runs command lines as one atomic step, waits for it, and returns its result. It tries their group first, and then runs
-    them across groups if they need that and `may_cross`.
-
-    If the lines cannot be one step, it returns `NOT_ONE` for optional lines, which have then not run, and raises a Failure
-    for others.
+    """Runs lines as one step on their group, or across groups if they need that and `may_cross`. If they cannot be one step, it
+    returns `NOT_ONE` for optional lines, and raises a Failure for others.
     """
     if not step.crosses:
         try:
@@ -61,9 +58,7 @@ def run_step(view: PlanView, step: Lines) -> Result:
 
 
 def as_one_step(view: PlanView, keys: list[bytes], is_whole: bool = False) -> bytes | None:
-    """Runs the view's command as one step on the group of these keys, and returns its encoded reply. Returns None if the
-    command cannot be one step, and has not run. With `is_whole`, the step needs a majority (R23).
-    """
+    """Runs the view's command as one step on a group, and returns its encoded reply, or None if it cannot be one."""
     level = view.call.level
     step = Lines([view.arguments], keys, level, not view.call.command.only_reads, True, is_whole=is_whole)
     result = _on_group(view, step, level)
@@ -71,8 +66,8 @@ def as_one_step(view: PlanView, keys: list[bytes], is_whole: bool = False) -> by
 
 
 def at_one_moment(view: PlanView) -> tuple[bytes | Pieces, dict[bytes, bytes]] | None:
-    """Runs the view's command, which reads or deletes several keys, as one transaction (R23). Returns its reply, and the records
-    that it has read. Returns None if a key lacks its majority or a limit is exceeded, so that the command has to go key by key.
+    """Runs a read or deletion of several keys as one transaction (R23), and returns its reply and the records that it has read.
+    Returns None if a key lacks its majority or a limit is exceeded, so that the command has to go key by key.
     """
     call = view.call
     if len(view.arguments) > GROUPS_MAX + 1:
@@ -90,9 +85,7 @@ def at_one_moment(view: PlanView) -> tuple[bytes | Pieces, dict[bytes, bytes]] |
 
 
 def level_to_write(node: Node, key: bytes, level: Level) -> Level:
-    """Returns the consistency level at which a script that may write runs on the group of `key`. That is the client's
-    `level`, raised to a majority of all owners, unless it is linearizable or the bucket's conditions are only ordered.
-    """
+    """Returns the level at which a script that may write runs on the group of `key`."""
     # hot path
     if node.bucket.rules.conditions == "ordered" or level.linearizable:
         return level
@@ -170,9 +163,7 @@ def _on_group(view: PlanView, step: Lines, level: Level, scripts_may_write: bool
 
 
 def _may_run_apart(node: Node, key: bytes, level: Level, failure: Failure) -> bool:
-    """Returns whether the lines of a step that has failed may run one by one instead. They may if they cannot be one step. At
-    a sloppy level they also may if no owner can be reached, because fallback nodes still serve single keys (R2).
-    """
+    """Returns whether the lines of a failed step may run one by one, as when only fallback nodes can be reached (R2)."""
     owners = node.topology.serving[node.bucket.slot_of(key)]
     is_cut_off = node.id not in owners and not any(map(node.is_up, owners)) and isinstance(failure, QuorumNotReached)
     return failure.code == NoStep.code or (level.sloppy and is_cut_off)

@@ -82,7 +82,7 @@ class _Unsent(Struct, gc=False):
 
 
 class _Distant(Struct, eq=False):
-    """Is a group of keys whose leaseholder is another node."""
+    """A group whose leaseholder is another node."""
 
     name: bytes
     leaseholder: NodeId
@@ -92,17 +92,10 @@ class _Distant(Struct, eq=False):
 
 
 class UsedGroups:
-    """Routes the *items* of one run of a transaction, which are command lines, reads and operations, to their participants,
-    and records which groups and keys they use.
-
-    An item runs in this node's own participant, on copies of records that were fetched from another leaseholder, or at that
-    leaseholder. The methods wait, and raise a Failure if the run has to be abandoned.
-    """
+    """Routes the items of one run. Its methods wait, and raise a Failure if the run has to be abandoned."""
 
     def __init__(self, view: PlanView, attempt: Attempt, writes_on_copies: bool, mirrors: dict[bytes, bytes]) -> None:
-        """Begins a run of the attempt. `mirrors` has this node's copies of large collections from earlier runs, by key, and
-        gets the new ones. Unless `writes_on_copies`, each write runs only at its leaseholder.
-        """
+        """`mirrors` has this node's copies of large collections from earlier runs, by key, and gets the new ones."""
         self._mirrors = mirrors
         self._view = view
         self._node = view.node
@@ -122,9 +115,7 @@ class UsedGroups:
         self.until_ms = view.node.now.now_ms + RUN_TIMEOUTS * view.node.config.request_timeout_ms
 
     def prefetch(self, keys: Collection[bytes], with_copies: bool = True) -> None:
-        """Loads the records of these keys in one go, because waiting for them one by one would be slow. Keys whose
-        leaseholder is another node are fetched as copies, but only if `with_copies`.
-        """
+        """Loads the records of these keys in one go. Those of other leaseholders are fetched only `with_copies`."""
         # hot path
         attempt = self._attempt
         records = self.copies.records
@@ -145,9 +136,7 @@ class UsedGroups:
                 records[key] = indexed_if_large(record)
 
     def place_of(self, keys: Sequence[bytes], writes: bool) -> ItemView | _Distant:
-        """Records that the run uses these keys of one group, and returns where their items run: the view of this node's own
-        participant, or the `_Distant` group of another node. Raises OverLimit beyond `GROUPS_MAX` groups.
-        """
+        """Notes that the run uses these keys of one group, and returns where their items run. It may raise OverLimit."""
         # hot path
         key = keys[0]
         groups = self.groups
@@ -173,9 +162,7 @@ class UsedGroups:
         return group
 
     def run(self, uses: Sequence[Use], on_copies: bool = True) -> list[bytes]:
-        """Runs some items, and returns their replies in order. No item may depend on the reply to another. Unless
-        `on_copies`, an item for another node always runs at that node.
-        """
+        """Runs items that do not depend on each other, and returns their replies in order."""
         replies = list[bytes]()
         has_unanswered = False
         self.prefetch([key for keys, _, _ in uses for key in keys], on_copies)
@@ -208,9 +195,7 @@ class UsedGroups:
                 self.send_later(place, item, self._unheard)
 
     def send_later(self, group: _Distant, item: Item, replies: list[bytes]) -> None:
-        """Queues an item for the leaseholder of a group, and appends an empty placeholder to `replies`. The real reply
-        replaces it when the run is prepared, or earlier.
-        """
+        """Queues an item, and appends a placeholder to `replies`, which its reply replaces by the end of the prepare."""
         # hot path
         group.is_on_copies = False
         group.unsent.append(_Unsent(item, 0, replies, len(replies)))
@@ -230,9 +215,7 @@ class UsedGroups:
         return group.is_on_copies and None not in map(self.copies.records.get, keys)
 
     def read(self, keys: Sequence[bytes], is_whole: bool) -> dict[bytes, bytes]:
-        """Returns the records of these keys, by key, with the changes that the run has made so far. Unless `is_whole`, a
-        large collection at another node comes as an outline, without its members.
-        """
+        """Returns records with the run's changes. Unless `is_whole`, a large collection at another node comes as an outline."""
         self.prefetch(keys)
         found = {}
         asked = []
@@ -253,10 +236,8 @@ class UsedGroups:
         return found
 
     def _whole(self, key: bytes, outline: bytes) -> bytes:
-        """Returns the whole record of a large collection of which the leaseholder has sent only this outline.
-
-        It reads or updates a local copy, the *mirror* (V4). If that differs from the outline, it raises Conflict, or asks the
-        leaseholder for the whole record, as it must after the run has changed the collection.
+        """Returns the whole record for an outline, from a local mirror (V4). If that differs from the outline, it raises
+        Conflict, or asks the leaseholder, as it must after the run has changed the collection.
         """
         began_ms = self._node.now.now_ms
         record = self._mirror_after_changes(key)
@@ -275,10 +256,7 @@ class UsedGroups:
         return beside_the_loop(partial(indexed_if_large, value_in(reply)))
 
     def _mirror_after_changes(self, key: bytes) -> bytes | None:
-        """Returns the local copy of a large collection from an earlier run, brought up to date with the leaseholder's later
-        changes. Returns None if there is no such copy, if it cannot be updated, or if this node is an owner and has its own
-        record.
-        """
+        """Returns the mirror of an earlier run with the leaseholder's later changes, or None if there is none to update."""
         node = self._node
         bucket = self._view.bucket
         slot = bucket.slot_of(key)
@@ -298,9 +276,7 @@ class UsedGroups:
         return self._attempt.ask(orders)
 
     def _orders(self, groups: Collection[_Distant], is_last: bool = False) -> Orders:
-        """Returns the orders that carry the unsent items of these groups, by leaseholder. With `is_last`, they name all keys
-        that the run has used. Items that have only read copies are dropped, since they need not run again.
-        """
+        """Returns the orders for the unsent items, by leaseholder. With `is_last`, they name all keys that the run has used."""
         # hot path
         orders = defaultdict[NodeId, Order](Order)
         for group in paced_if_many(groups):
@@ -346,15 +322,11 @@ class UsedGroups:
         return dict.fromkeys([*own, *[key for group in self._distant.values() for key in group.keys]])
 
     def found_keys(self) -> set[bytes]:
-        """Returns the keys whose records the run has got from their leaseholders so far. This node's clock has passed the
-        time of the last step on each of them.
-        """
+        """Returns the keys whose records the run has got. This node's clock has passed the time of their last steps."""
         return {*self.copies.records, *(self._attempt.own.copies.rows if self._attempt.own else ())}
 
     def has_existed(self, key: bytes) -> bool | None:
-        """Returns whether the key existed before the run. Returns None if that is unknown, because the key is linearizable,
-        or this node has no record of it that the transaction checks.
-        """
+        """Returns whether the key existed before the run, or None if the transaction cannot tell."""
         own = self._attempt.own
         group = self._distant.get(self._group_of(key))
         record = self.copies.records.get(key)
@@ -376,9 +348,7 @@ def check_limits(replies: Iterable[bytes]) -> None:
 
 
 def value_in(reply: bytes) -> bytes:
-    """Returns the value in the reply to an item that is a read or an operation, rather than a command line. Raises
-    CommandError if the reply is an error.
-    """
+    """Returns the value in the reply to a read or an operation, or raises CommandError if the reply is an error."""
     if not reply.startswith(VALUE):
         raise CommandError(reply[1:-2].decode(errors="replace"))
     return reply[1:]

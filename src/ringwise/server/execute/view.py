@@ -42,11 +42,8 @@ NO_RECORDS: Mapping[bytes, bytes] = {}
 
 
 class View(Struct, eq=False):
-    """Is what a command sees of its keys. This base class reads records that were fetched before, and the views of steps add
-    `apply`.
-
-    The methods for plans are written here as they work inside a step. `PlanView` (plan.py) overrides them for a command that
-    runs at its client's node.
+    """A view of records that were fetched before. The views of steps add `apply`. The methods for plans are written here as they
+    work inside a step, and `PlanView` (plan.py) overrides them.
     """
 
     node: Node
@@ -74,9 +71,7 @@ class View(Struct, eq=False):
 
     @property
     def is_by_itself(self) -> bool:
-        """Returns whether the command is alone in its step, so that no other command of that step can change what it has read
-        or made.
-        """
+        """Returns whether the command is alone in its step."""
         return True
 
     @property
@@ -86,27 +81,19 @@ class View(Struct, eq=False):
     # -- reads
 
     def read(self, key: bytes) -> bytes:
-        """Returns the record of a key, or b"" if it has none. A key that is empty or too long is absent, as it would be in
-        Redis.
-        """
+        """Returns the record of a key, or b"" if it has none. A key that is empty or too long is absent."""
         return self.records[key]
 
     def peek(self, key: bytes) -> bytes:
-        """Returns the record of a key for its key event. Unlike `read`, this does not count as a use of the key, because no
-        reply depends on it. So a SET that follows still gets the stamp of the clock (R11).
-        """
+        """Returns a record for a key event. This is no use of the key, so a later SET still gets the clock's stamp (R11)."""
         return self.read(key)
 
     def visible(self, key: bytes) -> Sibling | None:
-        """Returns the version of the key that clients see, whatever its type, or None if the key is absent or has expired.
-        For a large string, the version lacks the value.
-        """
+        """Returns the version that clients see, or None if the key is absent or expired. A large string lacks its value."""
         return versions.visible_version(head_of(self.read(key)), self.wall_ms)
 
     def string(self, key: bytes) -> bytes | None:
-        """Returns the string that the key holds, or None if the key is absent. Raises WrongType for a key of another type, as
-        `members`, `fields` and `scores` do.
-        """
+        """Returns the string that the key holds, or None. Raises WrongType, as `members`, `fields` and `scores` do."""
         return versions.value_of(self.read(key), self.wall_ms)
 
     def members(self, key: bytes) -> Collection[bytes]:
@@ -131,19 +118,14 @@ class View(Struct, eq=False):
     def apply[**P, T](
         self, key: bytes, operation: Callable[Concatenate[WorkingCopy, P], T], /, *given: P.args, **named: P.kwargs
     ) -> T:
-        """Changes a key by calling `operation`, a function of core/operations, on its working copy, and returns the
-        operation's result. Only the views of steps implement this.
-        """
+        """Calls `operation`, a function of core/operations, on the working copy of a key, and returns its result."""
         raise AssertionError("only a step changes a key at once")
 
     def error_reply(self, failure: Failure) -> bytes:
-        """Returns the encoded error reply for a command that has failed."""
         return error(failure.reply())
 
     def long_reply(self, reply: Pieces) -> bytes:
-        """Returns a reply that comes in pieces as one encoded string; a subclass may return a ticket for its pieces instead.
-        It may pause for other clients (B6), and raises OverLimit if the reply is too long.
-        """
+        """Returns a reply in pieces as one string, or as a ticket. It may pause (B6), and raises OverLimit if it is too long."""
         return joined(reply)
 
     # -- for plans
@@ -152,9 +134,7 @@ class View(Struct, eq=False):
         """Makes these keys available to `read`. In a step they are available already, so this base method does nothing."""
 
     def fetch_outlines(self, keys: Sequence[bytes]) -> None:
-        """Makes these keys available to `read`, as `fetch` does. Of a large collection that this node lacks, it may get only
-        the outline, which has no members (core/data/merging/outline.py).
-        """
+        """Does as `fetch`, but may get only the outline of a large collection that this node lacks."""
         return self.fetch(keys)
 
     def ask_leaseholder(self, key: bytes, name: bytes, arguments: Sequence[bytes]) -> bytes:
@@ -162,9 +142,7 @@ class View(Struct, eq=False):
         raise NotImplementedError
 
     def at_length[*Ts, T](self, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
-        """Calls `work(*arguments)` and returns its result, in such a way that long work can pause for other clients (B6), or
-        wait for a page from disk (B4). A brief step has no fiber, and calls the function directly.
-        """
+        """Calls `work` so that it can pause for other clients (B6), or wait for a page (B4), if the command has a fiber."""
         return self.node.slices.run(work, *arguments) if type(current()) is Fiber else work(*arguments)
 
     def pause(self) -> None:
@@ -172,25 +150,17 @@ class View(Struct, eq=False):
         pause()
 
     def stage(self, unstaged: Unstaged) -> None:
-        """Has a large copy built at the owners of its target (V11). In a step on one group, it raises `unstaged`: the
-        leaseholder then builds the copy, and lets other steps pass meanwhile.
-        """
+        """Has a large copy built (V11). A step on one group raises `unstaged`, and its leaseholder builds the copy."""
         raise unstaged
 
     def exclude(self, key: bytes, lasts: bool = False) -> None:
-        """Takes the mutex of a key until this command ends, so that other commands that take it have to wait. Unless it
-        `lasts`, the mutex ends after a request timeout. A step needs no mutex, so this base method does nothing.
-        """
+        """Takes the mutex of a key until the command ends or, unless it `lasts`, for a request timeout. A step needs none."""
 
     def insist(self) -> None:
-        """Lets the rest of a move run even if its client gives up (R22), because its first half has been written. In a step,
-        it does nothing.
-        """
+        """Lets the rest of a move run even if its client gives up (R22), because its first half has been written."""
 
     def ask[T](self, key: bytes, operation: Callable[..., T], *given: bytes | int) -> T:
-        """Applies one operation to a key as a step, and returns the operation's result. The operation has to be one of those
-        that reply (core/operations/table.py).
-        """
+        """Applies an operation that replies (core/operations/table.py) as a step, and returns its result."""
         return self.apply(key, operation, *given)
 
     def send(
@@ -201,10 +171,8 @@ class View(Struct, eq=False):
         to: Node | None = None,
         agreed: bool = False,
     ) -> tuple[bytes, bytes]:
-        """Applies one operation to a key as a step, and returns the key's records before and after it.
-
-        `to` selects another bucket. `agreed` says that the change rests on a condition that has to hold in a partition, too
-        (R7).
+        """Applies an operation as a step, and returns the key's records before and after it. `to` selects another bucket.
+        `agreed` says that the change rests on a condition that has to hold in a partition, too (R7).
         """
         before = self.read(key)
         self.apply(key, operation, *given)
@@ -216,20 +184,17 @@ class View(Struct, eq=False):
         return self.send(key, OPERATIONS[step.name], *step.arguments())[1]
 
     def delete(self, keys: Sequence[bytes]) -> int:
-        """Deletes these keys, and returns how many of them existed."""
         return sum([self.apply(key, strings.delete) for key in keys])
 
     def put(self, values: Mapping[bytes, bytes], expiry_ms: int = 0) -> Value:
-        """Sets each key to its string value without reading it, and returns the command's reply, OK. It has to be the last
-        thing that a command does.
-        """
+        """Sets keys to strings without reading them, and returns the reply OK. A command has to do this last."""
         for key, value in values.items():
             self.apply(key, strings.overwrite, value, expiry_ms)
         return DONE
 
 
 class ReadView(View):
-    """Is the view of a read outside any step, whose client can take a long reply in pieces."""
+    """The view of a read outside any step, whose client can take a long reply in pieces."""
 
     is_sloppy: bool
 

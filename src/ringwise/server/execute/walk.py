@@ -21,8 +21,6 @@ KEYS_BYTES_MAX = 64 * 1024 * 1024  # The matching keys are held in memory; clien
 
 @dataclass
 class Walk:
-    """Reads the keys of a bucket from the whole cluster, page by page, from `cursor` to `end`."""
-
     call: Call
     cursor: int = 0
     end: float = inf
@@ -37,11 +35,8 @@ class Walk:
         return PAGE_NAMES * (SPARSE_PAGES if self.is_sparse else 1)
 
     def page(self, names: int = 0, names_only: bool = True) -> Page | None:
-        """Reads and returns the next page of keys, or None after the last page. It examines `names` keys, or `names_max` by
-        default.
-
-        The first page of a command holds back the connection's later commands. Each further page is read in a turn of its
-        own.
+        """Examines `names` keys, and returns their page, or None after the last one. The first page of a command holds back the
+        connection's later commands. Each further page is read in a turn of its own.
         """
         call = self.call
         if self.is_over:

@@ -53,11 +53,7 @@ class Match:
 
 
 class App:
-    """Serves the HTTP routes of one node.
-
-    `why_not` returns the reason why the node should get no requests now, or None if it is ready. `metrics` returns the text
-    for Prometheus.
-    """
+    """Serves the routes of one node. `why_not` tells why it should get no requests, and `metrics` has the text for Prometheus."""
 
     def __init__(
         self,
@@ -94,9 +90,7 @@ class App:
                 methods[method] = route, handlers[route.name]
 
     def match(self, method: str, target: str, headers: Mapping[str, str]) -> Match:
-        """Finds the route and the handler of a request before its body is read. Raises Refusal if the path or the method is
-        unknown, or if the query, a header or the announced body is invalid.
-        """
+        """Finds the route of a request before its body is read. Raises Refusal if anything in its head is wrong."""
         path, _, query = _origin_form(target).partition("#")[0].partition("?")
         bucket, inner = _bucket_of(path)
         if inner.startswith(KEYS + "/"):
@@ -120,9 +114,7 @@ class App:
         return Match(request, route, handler, _body_limit(request, self._operations.node.config))
 
     async def answer(self, match: Match, rights: Rights, has_given_up: Callable[[], bool] = lambda: False) -> Answer:
-        """Runs the handler of a request with the rights of its user, and returns the answer. A failure becomes an error
-        answer. The caller must have read the body into the request.
-        """
+        """Runs the handler of a request whose body has been read. A failure becomes an error answer."""
         try:
             operations = self._operations.for_request(match.request.bucket, rights, has_given_up)
             check_parameters(match.request, match.route.parameters)
@@ -145,9 +137,7 @@ class App:
     async def _ready(
         self, why_not: Callable[[Readiness], str | None], operations: Operations, _request: Request
     ) -> Answer:
-        """Answers a readiness probe with 200, or raises Refusal (503) with the reason why the node is not ready. `why_not` is
-        the check of this probe.
-        """
+        """Answers a readiness probe with 200, or raises Refusal (503) with the reason that `why_not` gives."""
         reason = self._why_not() or why_not(operations.node.readiness)
         if reason is not None:
             raise Refusal(503, "not_ready", reason, {"Retry-After": str(RETRY_SOON_S)})
@@ -177,9 +167,7 @@ FALLBACK_HEADER = "X-Ringwise-Stand-In"  # "1": a fallback node counted towards 
 
 
 def _bucket_of(path: str) -> tuple[str, str]:
-    """Returns the bucket that a path names ("" if none), and the path without the bucket. For example,
-    /api/v1/buckets/shop/kv/a gives "shop" and /api/v1/kv/a.
-    """
+    """Returns the bucket of a path ("" if none) and the rest: /api/v1/buckets/shop/kv/a gives "shop" and /api/v1/kv/a."""
     if not path.startswith(BUCKETS + "/"):
         return "", path
     name, _, rest = path[len(BUCKETS) + 1 :].partition("/")
@@ -196,9 +184,7 @@ def _origin_form(target: str) -> str:
 
 
 def _body_limit(request: Request, config: NodeConfig) -> int | None:
-    """Returns how many bytes the body of a request may have, or None if it has none to read. Raises Refusal if the
-    headers announce no body, a larger one, or an unsupported type or encoding.
-    """
+    """Returns the most bytes of a request's body, or None if it has none to read. Raises Refusal if its headers are wrong."""
     length = request.headers.get("Content-Length")
     is_chunked = "Transfer-Encoding" in request.headers
     if request.method == "DELETE":

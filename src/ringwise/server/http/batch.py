@@ -55,9 +55,7 @@ async def batch_get(operations: Operations, request: Request) -> Answer:
 async def _result(
     key: bytes, outcome: Outcome, reply_to: Callable[[bytes], Awaitable[tuple[Mapping[str, object], int]]]
 ) -> dict[str, object]:
-    """Returns the JSON result for one key of a batch: the key, an HTTP status, and the fields of the reply or of the error.
-    `reply_to` turns the key's record into a reply and its status.
-    """
+    """Returns the result for one key of a batch. `reply_to` turns the key's record into a reply and its status."""
     try:
         reply, status = await reply_to(record_of(outcome))
     except (Refusal, Failure) as error:
@@ -72,9 +70,7 @@ def _key_of(named: str | KeyBase64, config: NodeConfig) -> bytes:
 
 
 async def batch_put(operations: Operations, request: Request) -> Answer:
-    """Writes the items of a batch, and answers with a result for each. If one item is invalid, the whole batch is refused
-    before anything is written.
-    """
+    """Writes the items of a batch. If one item is invalid, the whole batch is refused before anything is written."""
     level = level_of(request, operations.node)
     items = put_batch(request.body)
     _check_count(len(items), "items")
@@ -92,9 +88,7 @@ async def batch_put(operations: Operations, request: Request) -> Answer:
 
 
 def _write(operations: Operations, index: int, item: Item) -> tuple[bytes, Write]:
-    """Returns the key and the write that an item of a batch asks for. Raises Refusal, with the item's index, if the item is
-    invalid.
-    """
+    """Returns the key and the write of an item, or raises Refusal with the item's index."""
     config = operations.node.config
     try:
         key = batch_key(item.key, item.key_base64, config)

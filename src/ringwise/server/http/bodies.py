@@ -20,9 +20,7 @@ CURSOR_MAX = 2**63 - 1  # in a request; the cursors in replies are below 2^53 (c
 
 
 def _meta(description: str = "", **schema: Any) -> Meta:
-    """Returns the annotation that describes a field in the OpenAPI document. The decoder does not enforce the limits in
-    `schema`. Handlers check them, because their errors explain more.
-    """
+    """Describes a field for OpenAPI. Handlers enforce the limits in `schema`, because their errors explain more."""
     return Meta(description=description or None, extra_json_schema=schema)
 
 

@@ -51,9 +51,8 @@ def check_headers(request: Request, route: Route, wall_ms: int) -> None:
 
 
 def _is_for_caches(name: str, value: str, wall_ms: int) -> bool:
-    """Returns whether a header only keeps caches away, for which some clients add it to every request.
-
-    A write must ignore If-Modified-Since (RFC 9110, 13.1.3). An Expires of 0, -1 or a past date asks for no time to live.
+    """Returns whether a header only keeps caches away, for which some clients add it to every request. A write must ignore
+    If-Modified-Since (RFC 9110, 13.1.3). An Expires of 0, -1 or a past date asks for no time to live.
     """
     if name != "expires":
         return name == "if-modified-since"

@@ -58,9 +58,6 @@ SCANS_MAX = 8
 
 
 async def put(operations: Operations, request: Request) -> Answer:
-    """Writes the value of a PUT request, and answers with the new version and its ETag. With If-Match or If-None-Match, the
-    write is conditional.
-    """
     config = operations.node.config
     key = key_of(request.key, config)
     level = level_of(request, operations.node)
@@ -74,10 +71,7 @@ async def put(operations: Operations, request: Request) -> Answer:
 
 
 async def _with_conditions(operations: Operations, request: Request, key: bytes, write: Write, level: Level) -> Write:
-    """Reads the key, checks If-Match and If-None-Match against its ETag (RFC 9110, 13.1), and returns a copy of the write
-    that fails if the key changes after this read. Raises Refusal if a condition is not met, or if the write already has a
-    context.
-    """
+    """Checks If-Match and If-None-Match (RFC 9110, 13.1), and returns a write that fails if the key changes after this check."""
     if write.context is not None:
         raise Refusal(409, "bad_context", "send the context of a read, or If-Match with its ETag, but not both")
     record = await operations.get(key, level)
@@ -89,9 +83,7 @@ async def _with_conditions(operations: Operations, request: Request, key: bytes,
 
 
 def written(operations: Operations, record: bytes, key: bytes, write: Write) -> Written:
-    """Returns the JSON reply to a write, given the record that the write left. If the key has a value that the client has
-    not seen, the reply has no context.
-    """
+    """Returns the reply to a write that has left this record. It has no context if the client has not seen all values."""
     siblings = outlined_versions(operations.node.bucket, record, operations.node.now.wall_ms)
     own = next((each for each in siblings if _CONTENT(each) == _CONTENT(write)), versions.newest(record))
     assert own is not None, "a write leaves a version"
@@ -105,9 +97,6 @@ def written(operations: Operations, record: bytes, key: bytes, write: Write) -> 
 
 
 async def get(operations: Operations, request: Request) -> Answer:
-    """Reads a key, and answers with its versions as JSON, or with its only value as the raw body if the client asks for that.
-    The answer is 304 if If-None-Match has the current ETag.
-    """
     config = operations.node.config
     key = key_of(request.key, config)
     raw = flag_of(request, "raw")
@@ -126,9 +115,7 @@ async def get(operations: Operations, request: Request) -> Answer:
 
 
 async def visible(operations: Operations, record: bytes, key: bytes, level: Level) -> tuple[list[Sibling], Seen]:
-    """Returns the live versions of a record, and the context and vector clock that a client gets with them. Raises Refusal
-    (404), with the context, if the record has no live version.
-    """
+    """Returns the live versions of a record with their context and clock. Raises Refusal (404) if there are none."""
     record, siblings = await operations.with_members(key, record, level)
     context = versions.context_of(record)
     token = context.token(operations.node.bucket.context_key(key)).decode("ascii")
@@ -150,17 +137,13 @@ def as_json(siblings: list[Sibling], seen: Seen, wall_ms: int) -> tuple[Found | 
 
 
 def etag_of(siblings: list[Sibling]) -> str:
-    """Returns the ETag of a key with these versions. The ETag is weak, because JSON and raw answers share it, and because the
-    time to live in an answer changes without a new version.
-    """
+    """Returns a weak ETag, because JSON and raw answers share it, and the time to live changes without a new version."""
     names = ",".join(_tag(sibling) for sibling in siblings)
     return f'W/"{names if len(siblings) == 1 else xxh3_64_hexdigest(names.encode())}"'
 
 
 def _tag(sibling: Sibling) -> str:
-    """Returns the text that stands for one version in an ETag. For a small collection it includes a hash of the contents,
-    because the removal of a member does not change the name of the newest version.
-    """
+    """Returns a version's part of an ETag. A small collection adds a hash, because a removal does not change the name."""
     name = version_name(sibling)
     if is_of_large_collection(sibling):
         return name
@@ -168,9 +151,7 @@ def _tag(sibling: Sibling) -> str:
 
 
 def _raw(sibling: Sibling, request: Request, headers: dict[str, str], wall_ms: int, *, forced: bool) -> Answer:
-    """Returns an answer whose body is the value itself, with its metadata in headers. Raises Refusal (406) if the client does
-    not accept the value's type, unless `forced` is set.
-    """
+    """Returns the value itself as the body. Unless `forced`, it raises Refusal (406) if the client does not accept its type."""
     kind = sibling.content_type or OCTETS
     accept = request.header("Accept")
     if not (forced or accepts(accept, kind) or accepts(accept, OCTETS)):
@@ -188,9 +169,7 @@ def _raw(sibling: Sibling, request: Request, headers: dict[str, str], wall_ms: i
 
 
 async def delete(operations: Operations, request: Request) -> Answer:
-    """Deletes a key, as RW.DEL does, and answers with 204. With a context, it deletes the versions that the context covers.
-    Without a context, it deletes what a read at the request's level returns.
-    """
+    """Deletes the versions that the request's context covers, or without one what a read at its level returns."""
     config = operations.node.config
     key = key_of(request.key, config)
     level = level_of(request, operations.node)
@@ -203,9 +182,7 @@ async def delete(operations: Operations, request: Request) -> Answer:
 
 
 async def listing(operations: Operations, request: Request) -> Answer:
-    """Answers with one page of the keys that have the requested prefix, and the cursor of the next page. A cursor is a
-    position in the key space, so no node keeps state between pages.
-    """
+    """Answers with one page of keys. A cursor is a position in the key space, so no node keeps state between pages."""
     level = level_of(request, operations.node)
     cursor = natural_of(text_of(request, "cursor", "0"), "cursor", CURSOR_MAX)
     limit = natural_of(text_of(request, "limit", str(LIST_LIMIT)), "limit", LIST_LIMIT_MAX, 1)
@@ -218,9 +195,7 @@ async def listing(operations: Operations, request: Request) -> Answer:
 async def _keys(
     operations: Operations, cursor: int, limit: int, prefix: bytes, level: Level
 ) -> tuple[list[ListedKey], int]:
-    """Scans from a cursor, and returns the live keys with the prefix, and the next cursor (0 at the end). The page may have
-    fewer than `limit` keys. It may also have a few more, because a cursor cannot separate keys at the same position.
-    """
+    """Returns about `limit` live keys with the prefix, and the next cursor, which is 0 at the end."""
     keys: list[ListedKey] = []
     reached = -1
     for number in range(SCANS_MAX):

@@ -57,9 +57,7 @@ async def cluster(overview: Overview | None, operations: Operations, request: Re
 
 
 async def key(operations: Operations, request: Request) -> Answer:
-    """Answers with each owner's copy of a key, as RW.EXPLAIN does, and with the value that a client reads. Unlike a read, it
-    repairs nothing.
-    """
+    """Answers with each owner's copy of a key, as RW.EXPLAIN does, and with the value that a client reads."""
     operations = operations.for_request(text_of(request, "bucket", ""))
     node = operations.node
     explanation = await operations.explain(checked_key(request.query.get("key", b""), node.config))

@@ -13,9 +13,7 @@ OPEN_PATHS = ("/health", "/ready", "/ready/rollout", "/quorum")
 
 
 def credentials_of(headers: Mapping[str, str]) -> tuple[bytes, bytes] | None:
-    """Returns the user and the password in the Authorization header, or None without that header. A bearer token is the
-    password of the default user. Raises Refusal if the header is malformed.
-    """
+    """Returns the user and the password of the Authorization header, or None without it. Raises Refusal if it is malformed."""
     text = headers.get("Authorization", "")
     if not text:
         return None

@@ -40,9 +40,7 @@ RETRY_RESTART_S = 30  # for failures that only a restart of this node ends
 
 @dataclass(slots=True)
 class Request:
-    """An HTTP request as handlers see it. `headers` ignore letter case. `body` is filled in after the route and its size
-    limit are known.
-    """
+    """A request whose `headers` ignore letter case. `body` is filled in after the route and its size limit are known."""
 
     method: str
     path: str  # as sent, percent-encoded

@@ -168,9 +168,7 @@ def _in_bucket(operation: _Schema) -> _Schema:
 
 
 def _parameters(config: NodeConfig, owners_max: int, context: _Schema) -> _Schema:
-    """Returns the OpenAPI descriptions of the parameters in paths and headers, by name. `context` is the schema of a context
-    token.
-    """
+    """Returns the parameters in paths and headers, by name. `context` is the schema of a context token."""
     levels = "eventual (which is one), quorum, strong, all, linearizable, or a level for data centres"
     count = {"enum": [str(number) for number in range(1, owners_max + 1)]}
     key = f"1 to {config.key_bytes_max} bytes, percent-encoded; slashes need no encoding"

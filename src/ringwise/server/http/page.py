@@ -14,9 +14,7 @@ PAGE = files(__package__).joinpath("page.html").read_bytes()
 
 
 def headers_of(page: bytes) -> dict[str, str]:
-    """Returns the security headers for an HTML page with one inline script and one inline style. They allow these two by
-    their hashes, and no others.
-    """
+    """Returns the security headers for a page with one inline script and one inline style."""
 
     def hash_of(tag: bytes) -> str:
         element = re.search(b"<%b>(.*?)</%b>" % (tag, tag), page, re.DOTALL)

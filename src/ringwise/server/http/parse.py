@@ -38,9 +38,7 @@ def percent_decoded(text: str) -> bytes:
 
 
 def query_of(text: str) -> dict[str, bytes]:
-    """Parses a query string into its decoded parameters. A `+` is a space, as in forms. Raises Refusal if a parameter occurs
-    twice.
-    """
+    """Returns the decoded parameters of a query. A `+` is a space, as in forms. Raises Refusal if a parameter occurs twice."""
     parameters: dict[str, bytes] = {}
     for pair in text.split("&") if text else []:
         name, _, value = pair.replace("+", " ").partition("=")
@@ -52,7 +50,6 @@ def query_of(text: str) -> dict[str, bytes]:
 
 
 def key_of(text: str, config: NodeConfig) -> bytes:
-    """Decodes the percent-encoded key from a path. Raises Refusal if the key is malformed, empty or too long."""
     return checked_key(percent_decoded(text), config)
 
 
@@ -67,9 +64,7 @@ def checked_key(key: bytes, config: NodeConfig) -> bytes:
 
 
 def level_of(request: Request, node: Node) -> Level:
-    """Returns the consistency level of a request. The first of these decides: the headers `R` and `W`, the header
-    `Consistency`, the bucket's level, and the node's default. Raises Refusal if a header is invalid.
-    """
+    """Returns the level that `R` and `W` give, else that of `Consistency`, else that of the bucket or the node."""
     counts = {which: request.headers[which].strip() for which in ("R", "W") if which in request.headers}
     for which, count in counts.items():
         if not _COUNT.fullmatch(count):
@@ -101,9 +96,7 @@ def context_header(request: Request) -> str:
 
 
 def context_of(token: str, key: bytes) -> Context | None:
-    """Parses a context token, or returns None if the token is empty. Raises Refusal if the token is malformed or belongs to
-    another key.
-    """
+    """Parses a context token, or returns None for an empty one. Raises Refusal if it is malformed or of another key."""
     if not token:
         return None
     if not _TOKEN.fullmatch(token):
@@ -117,9 +110,7 @@ def context_of(token: str, key: bytes) -> Context | None:
 
 
 def content_type_of(text: str) -> str:
-    """Returns a media type unchanged if it can be stored with a value and sent back as a header. Raises Refusal if it is too
-    long or not printable ASCII.
-    """
+    """Returns a media type if it can be stored and sent back as a header, and raises Refusal otherwise."""
     if len(text) > CONTENT_TYPE_BYTES_MAX or not (text.isascii() and text.isprintable()):
         message = f"a content type has at most {CONTENT_TYPE_BYTES_MAX} printable ASCII characters"
         raise Refusal(400, "bad_content_type", message, limit=CONTENT_TYPE_BYTES_MAX)
@@ -133,7 +124,6 @@ def natural_of(text: str, name: str, most: int, least: int = 0) -> int:
 
 
 def ttl_of(text: str) -> float:
-    """Parses the query parameter `ttl` into seconds. Raises Refusal if the text is not an unsigned number."""
     if not _SECONDS.fullmatch(text):
         raise bad_ttl()
     return float(text)
@@ -145,9 +135,7 @@ def bad_ttl() -> Refusal:
 
 
 def expiry_ms(ttl_s: float | None, wall_ms: int) -> int:
-    """Returns the wall-clock time in milliseconds at which a value with this time to live expires, or 0 if `ttl_s` is None.
-    Raises Refusal if `ttl_s` is out of range.
-    """
+    """Returns the wall-clock time at which a value expires, or 0 for None. Raises Refusal if `ttl_s` is out of range."""
     if ttl_s is None:
         return 0
     if not 0.001 <= ttl_s <= TTL_S_MAX:

@@ -17,10 +17,7 @@ _REMEDY = "if the name is yours, start the node with --allow-host NAME"
 
 
 class Sites:
-    """Checks the headers Host and Origin of requests against this node's own names.
-
-    `names` are those names, in addition to localhost. With `insecure`, any Host is allowed, and any Origin may read.
-    """
+    """Checks requests against localhost and `names`. With `insecure`, any Host is allowed, and any Origin may read."""
 
     def __init__(self, names: Iterable[str], *, insecure: bool) -> None:
         self._names = {"localhost", *(name.lower().removesuffix(".") for name in names if name)}
@@ -47,9 +44,7 @@ class Sites:
 
 @lru_cache(maxsize=64)
 def _name_and_address(site: str) -> tuple[str, IPv4Address | IPv6Address | None]:
-    """Parses HOST or HOST:PORT, and returns the host as a name and as an IP address. The name is empty if the text is
-    malformed. The address is None unless the host is an IP address.
-    """
+    """Returns the host of HOST[:PORT] as a name, which is empty if it is malformed, and as an IP address if it is one."""
     name = ""
     try:
         name = (urlsplit(f"//{site}").hostname or "").removesuffix(".")

@@ -85,9 +85,7 @@ def _decoded[T](body: bytes, kind: type[T]) -> T:
 
 
 def write_of(request: Request, key: bytes, config: NodeConfig, wall_ms: int) -> Write:
-    """Returns the write that a PUT request asks for, from its raw or JSON body, its query and its context header. Raises
-    Refusal if any of these is invalid.
-    """
+    """Returns the write that a PUT asks for, or raises Refusal."""
     kind = request.header("Content-Type").strip()
     name = kind.partition(";")[0].strip().lower()
     raw = flag_of(request, "raw")
@@ -112,9 +110,7 @@ def write_of(request: Request, key: bytes, config: NodeConfig, wall_ms: int) -> 
 
 
 def deletion_of(request: Request, key: bytes) -> Write:
-    """Returns the write that a DELETE request asks for, from its context header and its JSON body, if it has one. Raises
-    Refusal if either is invalid.
-    """
+    """Returns the write that a DELETE asks for, or raises Refusal."""
     body = Delete() if request.body in (b"", b"null") else _decoded(request.body, Delete)
     return _with_context(DELETE, _context(body, context_header(request), key), body.if_current)
 
@@ -142,9 +138,7 @@ def _context(body: Put | Delete, header: str, key: bytes) -> Context | None:
 
 
 def _checked(value: bytes, kind: str, flags: int, ttl: float | None, config: NodeConfig, wall_ms: int) -> Write:
-    """Returns the write of a value with its content type, flags and time to live in seconds. Raises Refusal if one of them is
-    beyond its limit.
-    """
+    """Returns a write, or raises Refusal if one of its parts is beyond its limit. `ttl` is in seconds."""
     if len(value) > (limit := config.value_bytes_max):
         message = f"the value has {len(value)} bytes, the limit is {limit}; split it over several keys"
         raise Refusal(413, "value_too_large", message, limit=limit)
@@ -164,9 +158,7 @@ def _parameters(request: Request) -> tuple[int, float | None]:
 
 
 def json_write(put: Put, key: bytes, config: NodeConfig, wall_ms: int, token: str = "") -> Write:
-    """Returns the write that a JSON body asks for. `token` is the context in the request's header. Raises Refusal if the
-    body is invalid.
-    """
+    """Returns the write that a JSON body asks for, or raises Refusal. `token` is the context in the request's header."""
     value, content_type = _value(put)
     flags = 0 if put.flags is UNSET else int(put.flags)
     ttl = None if put.ttl is UNSET else put.ttl
@@ -175,9 +167,7 @@ def json_write(put: Put, key: bytes, config: NodeConfig, wall_ms: int, token: st
 
 
 def _value(put: Put) -> tuple[bytes, str]:
-    """Returns the bytes to store for a JSON body, and their content type ("" for none). Raises Refusal unless the body has
-    exactly one of `value` and `value_base64`.
-    """
+    """Returns the bytes to store for a JSON body, and their content type ("" for none)."""
     named = put.content_type or ""
     if (put.value is UNSET) == (put.value_base64 is UNSET):
         raise Refusal(400, "bad_body", 'give either "value" (any JSON) or "value_base64" (bytes)')
@@ -240,7 +230,5 @@ def key_json(key: bytes) -> KeyName:
 
 
 def ttl_s(sibling: Sibling, wall_ms: int) -> int | None:
-    """Returns the seconds that a version has left to live, or None if it does not expire. They are rounded up, so a live
-    version never has 0.
-    """
+    """Returns the seconds that a version has left, rounded up so that a live one never has 0, or None if it does not expire."""
     return -((wall_ms - sibling.expiry_ms) // 1000) if sibling.expiry_ms else None

@@ -35,15 +35,11 @@ class Use(NamedTuple):
 
     @property
     def labels(self) -> tuple[str, str, str]:
-        """Returns the bucket, the key and the kind ("reads" or "writes") as labels for metrics. The key is percent-encoded,
-        so it contains no separator, and no two keys look alike.
-        """
+        """Returns the labels for metrics. The key is percent-encoded, so it has no separator, and no two keys look alike."""
         return self.bucket, quote(self.key, safe=":/{}@"), self.kind
 
 
 class HotKey(NamedTuple):
-    """How much a key is used."""
-
     use: Use
     per_second: float
     share: float  # of all commands
@@ -55,8 +51,6 @@ class HotKey(NamedTuple):
 
 
 class _Window:
-    """The counts of the most used keys in one window of time."""
-
     def __init__(self, began_ms: int) -> None:
         self.began_ms = began_ms
         self.counts: Counter[Use] = Counter()
@@ -71,8 +65,6 @@ class _Window:
 
 
 class HotKeys:
-    """Counts how often the recent commands of one node have used each key."""
-
     def __init__(self) -> None:
         self._window = self._before = _Window(0)
         self._random = Random(0).random
@@ -94,10 +86,7 @@ class HotKeys:
             self._window.add(use, count)
 
     def most_used(self, count: int, wall_ms: int, buckets: Container[str] | None = None) -> list[HotKey]:
-        """Returns the `count` keys that were used most in the last 10 to 20 seconds, the hottest first. If `buckets` is
-        given, only keys of these buckets are returned. A key with a single sample is left out, since it may have been used
-        only once.
-        """
+        """Returns the most used keys of the last 10 to 20 seconds, the hottest first. One with a single sample is left out."""
         windows = [each for each in {self._before, self._window} if 0 <= wall_ms - each.began_ms < 2 * WINDOW_MS]
         if not windows:
             return []

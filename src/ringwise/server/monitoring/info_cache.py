@@ -13,20 +13,14 @@ REFILL_MS = 2_000.0  # the time to earn one more token, and also the longest tim
 
 
 class InfoCache:
-    """Keeps recent replies to INFO, and reuses them while INFO is sent very often.
-
-    Replies are kept by `variant`, which holds everything that a reply depends on and that must not be stale, such as the
-    client's rights.
-    """
+    """Replies by their `variant`, which holds all that they depend on and that must not be stale, such as the client's rights."""
 
     def __init__(self) -> None:
         self._replies: dict[Hashable, tuple[float, str]] = {}  # with the time when each was made
         self._full_at_ms = 0.0  # when the bucket has all its tokens again
 
     def get(self, variant: Hashable, now_ms: float) -> str | None:
-        """Returns the cached reply for a variant, or None if the caller has to make a new reply. A cached reply is used only
-        if it is recent and the token bucket is empty.
-        """
+        """Returns a recent reply if the token bucket is empty, and else None."""
         made_ms, text = self._replies.get(variant, (0.0, None))
         has_token = self._full_at_ms - now_ms <= (BURST - 1) * REFILL_MS
         return None if has_token or now_ms >= made_ms + REFILL_MS else text

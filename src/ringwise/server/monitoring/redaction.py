@@ -77,9 +77,7 @@ def _is_level(word: bytes) -> bool:
 
 
 def _safe_arguments(name: str, words: Request) -> Iterator[bytes]:
-    """Yields what the audit log needs of the arguments of a command that may carry a password. Words behind one that
-    is not understood may be the rest of a password with spaces.
-    """
+    """Yields the arguments that may be shown. Words behind an unknown one may be the rest of a password with spaces."""
     match name, words:
         case "acl|setuser", [user, *rules]:
             yield redacted(user)

@@ -26,9 +26,7 @@ LONG_TURN_MS = 2.0
 
 
 class Entry(NamedTuple):
-    """One slow command, with the fields that Redis has. Clients accept no further fields, so the late nodes are appended to
-    the arguments.
-    """
+    """One slow command. Clients accept only the fields of Redis, so the late nodes are appended to the arguments."""
 
     id: int
     time_s: int
@@ -57,9 +55,7 @@ class SlowLog:
     _long_turns: deque[tuple[float, float]] = field(default_factory=lambda: deque(maxlen=16))
 
     def next_turn(self, began_ms: float) -> None:
-        """Prepares the log for the next turn, and decides whether that turn may add entries. Call it at the end of each turn,
-        with the time when the turn began. A long turn is remembered, so that its time is not blamed on other nodes.
-        """
+        """Ends the turn that began at this time. A long turn is remembered, so that its time is not blamed on other nodes."""
         if (now_ms := self.clock_ms()) - began_ms >= LONG_TURN_MS:
             self._long_turns.append((began_ms, now_ms))
         is_on = self.slower_than_us >= 0 and self._paid_ms <= now_ms
@@ -67,18 +63,14 @@ class SlowLog:
         self._room = ENTRIES_A_TURN
 
     def is_slow(self, began_ms: float) -> bool:
-        """Returns whether a command that began at this time and is answered now belongs into the log. The clock is read only
-        once a turn.
-        """
+        """Returns whether a command that began at this time belongs into the log. The clock is read only once a turn."""
         if self.before_ms == inf:
             self._now_ms = self.clock_ms()
             self.before_ms = self._now_ms - self.slower_than_us / 1000
         return began_ms <= self.before_ms
 
     def shown(self, is_admin: bool, user: bytes | None = None) -> list[Entry]:
-        """Returns the entries for SLOWLOG GET, the newest first. Only an admin gets the private entries. If `user` is given,
-        only that user's entries are returned.
-        """
+        """Returns the entries that this client may see, the newest first. With `user`, these are only that user's."""
         entries = (each for each in (*self.entries, *(self.private if is_admin else ())) if user in (None, each.user))
         return sorted(entries, reverse=True)[: self.entries.maxlen]
 
@@ -99,9 +91,7 @@ class SlowLog:
         *,
         is_private: bool,
     ) -> None:
-        """Adds an entry for a command for which `is_slow` has returned True. The entry also names the nodes that the command
-        had to wait for. Only admins see an entry that `is_private`.
-        """
+        """Adds an entry for a command that `is_slow`, with the nodes that it had to wait for."""
         duration_us = round((self._now_ms - began_ms) * 1000)
         shown = _shortened(arguments)
         if duration_us >= 1000 and (late := self._late_nodes(node, keys, began_ms)):
@@ -115,9 +105,8 @@ class SlowLog:
             self.before_ms = -inf
 
     def _late_nodes(self, node: Node, keys: Sequence[bytes], began_ms: float) -> list[str]:
-        """Returns a text such as "n2 40 ms" for each node that took at least LATE_SHARE of a command's time. The candidates
-        are this node and the owners of the keys, or all members if there are no keys. The time in which this node was busy
-        does not count against the others, because it read no answers then.
+        """Returns a text such as "n2 40 ms" for each node that took at least LATE_SHARE of a command's time. The time in which
+        this node was busy does not count against the others, because it read no answers then.
         """
         topology = node.topology
         turns = [*self._long_turns, (node.now.now_ms, self._now_ms)]

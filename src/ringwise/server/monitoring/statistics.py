@@ -31,8 +31,6 @@ def is_command_name(word: str) -> bool:
 
 
 class Errors:
-    """Counts the error replies of a node, by error code and by command."""
-
     def __init__(self) -> None:
         self.by_code: Counter[str] = Counter()  # by the first word of the reply
         self.failed: Counter[str] = Counter()  # by command, without the refused ones
@@ -42,9 +40,7 @@ class Errors:
         self._names: set[str] = set()
 
     def note(self, reply: bytes, arguments: Sequence[bytes]) -> None:
-        """Counts an encoded error reply by its code, and as a refusal or a failure of its command. `arguments` is the command
-        line, which is empty if the error belongs to no command.
-        """
+        """Counts an encoded error reply. `arguments` is empty if the error belongs to no command."""
         code = found[1].decode() if (found := _CODE.match(reply)) else OTHER
         self.by_code[code if code in self.by_code or len(self.by_code) < CODES_MAX else OTHER] += 1
         if code == "NOAUTH":  # strangers must not use up the names
@@ -65,9 +61,7 @@ class Errors:
             self.failed[self._bounded(words[0]) if is_command_name(words[0]) else OTHER] += 1
 
     def _bounded(self, name: str) -> str:
-        """Returns the name under which a command is counted. An unknown name becomes OTHER if it is malformed, or if
-        NAMES_MAX unknown names are in use.
-        """
+        """Returns the name under which a command is counted, which is OTHER for a malformed name, or one too many."""
         if name not in GROUPS and name not in self._names:
             if len(self._names) >= NAMES_MAX or not _NAME.fullmatch(name):
                 return OTHER
@@ -76,9 +70,7 @@ class Errors:
 
 
 class Durations:
-    """Estimates the total time and a histogram of the durations of each command. runtime/server.py times only a sample of the
-    commands, so each measurement counts several times.
-    """
+    """The estimated durations of each command. runtime/server.py times only a sample, so a measurement counts several times."""
 
     def __init__(self) -> None:
         self.microseconds: Counter[str] = Counter()

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 
 class Throughput:
-    """Holds the rates of commands and bytes between the last two samples of the counters. runtime/server.py takes a sample
-    each second.
-    """
+    """The rates between the last two samples of the counters, which runtime/server.py takes each second."""
 
     def __init__(self) -> None:
         self.commands_per_s = 0.0

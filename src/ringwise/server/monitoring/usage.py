@@ -9,8 +9,6 @@ from ringwise.core.cluster.document import BucketRules
 
 
 class Usage(NamedTuple):
-    """Resources of the process: resident memory, now and at its peak, the machine's memory, processor time and disk."""
-
     memory_bytes: int = 0
     memory_peak_bytes: int = 0
     machine_bytes: int = 0

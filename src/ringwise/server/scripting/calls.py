@@ -28,15 +28,10 @@ PENDING_BYTES_MIN = 4096  # smaller changes are not worth a check of Lua's memor
 
 
 class ScriptCalls:
-    """Runs the commands that one run of a script calls.
-
-    `hold` is told how many bytes the script's pending changes and messages have, so that they count towards its memory limit.
-    """
+    """The commands of one run. `hold` is told the size of their pending changes and messages, which count as Lua's memory."""
 
     def __init__(self, view: GroupView, may_write: bool, may_grow: bool, hold: Callable[[int], None]) -> None:
-        """Prepares the run. If `may_grow` is False, the script's first write is refused if it could add data. Later writes
-        pass, because a script that has written is not stopped halfway, as in Redis (S11).
-        """
+        """Unless `may_grow`, a first write that could add data is refused. Later ones pass, as in Redis (S11)."""
         self._view = view
         self._may_write = may_write
         self._may_grow = may_grow
@@ -46,9 +41,7 @@ class ScriptCalls:
         self.has_written = False  # or has tried to
 
     def run(self, line: Request, protocol: int) -> bytes:
-        """Runs one command line of the script, and returns the reply, encoded in this version of the Redis protocol. A
-        command that is unknown, forbidden or fails gives an error reply.
-        """
+        """Runs one command line, and returns its reply or its error, encoded in this version of the protocol."""
         # hot path
         view = self._view
         command = view.table.find(line[0])

@@ -32,18 +32,14 @@ _WITHOUT_KEYS = frozenset(("time", "publish", "spublish", "ping", "echo"))
 
 
 def uses_only_named_keys(table: CommandTable, text: bytes) -> bool:
-    """Returns whether the text of a script shows that it uses only the keys in KEYS. False may also mean that the text is too
-    long or too intricate to tell. The text must be valid Lua.
-    """
+    """Returns True if valid Lua shows that it uses only the keys in KEYS, and False if it is too long or intricate to tell."""
     # hot path
     return len(text) <= TEXT_BYTES_MAX and _has_the_form(table, text)
 
 
 @lru_cache(TEXTS_MAX)
 def _has_the_form(table: CommandTable, text: bytes) -> bool:
-    """Returns whether a script has the simple form that this module describes. It deletes the known uses of `redis`, `KEYS`
-    and the aliases from the code, and checks that no other use remains.
-    """
+    """Deletes the known uses of `redis`, `KEYS` and the aliases from the code, and returns whether no other use remains."""
     code = _COMMENT_OR_STRING.sub(_shortened, text)
     aliases = {name for name, _ in _ALIAS.findall(code)}
 
@@ -62,9 +58,7 @@ def _has_the_form(table: CommandTable, text: bytes) -> bool:
 
 
 def _shortened(found: re.Match[bytes]) -> bytes:
-    """Returns what replaces a Lua comment or string before the analysis. A comment becomes a space, and a string becomes
-    empty unless it could be the name of a command.
-    """
+    """Returns a space for a comment, and an empty string for a string that cannot be the name of a command."""
     if found[0].startswith(b"--"):
         return b" "
     return b"'%b'" % found[0][1:-1] if found[0][1:-1].isalnum() else b"''"

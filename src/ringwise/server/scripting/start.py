@@ -48,17 +48,12 @@ DIGEST_BYTES = 40
 
 @dataclass(eq=False)
 class ScriptFunction(Function):
-    """The handler of a command that runs a script or a function, such as EVAL, EVALSHA or FCALL."""
-
     by_digest: bool = False  # the call names the script by its digest, and perhaps only other members have the text
     # Returns the line with the script's text, as `resolve` does, but compiles nothing. None: this node does not know the script.
     if_known: Callable[[Node, Request], Request | None] = lambda _node, _line: None
 
     def __call__(self, call: Call) -> None:
-        """Starts the script of a call. The usual script begins as a step at once, without a fiber: this node knows its
-        digest, it uses one named key without a hash tag, and it has not published messages before. Any other script starts
-        from a plan.
-        """
+        """Starts the usual script on one key as a step at once, without a fiber, and any other one from a plan."""
         # hot path
         node = call.node
         line = call.arguments
@@ -89,9 +84,7 @@ class ScriptFunction(Function):
         return None if line is None or scripts.has_published(line[1]) else line
 
     def with_text(self, client: Client, line: Request) -> Request:
-        """Returns the command line with the script's text in it, for the node that will run the script. If this node does not
-        know the digest, it first asks the other members. Raises a Failure if the script is unknown or invalid.
-        """
+        """Returns the line with the script's text, which other members may have. Raises a Failure if it is unknown or invalid."""
         # hot path
         scripts = client.node.scripts
         if self.by_digest and scripts.get(digest := line[1].lower()) is None and len(digest) == DIGEST_BYTES:
@@ -100,7 +93,6 @@ class ScriptFunction(Function):
         return self.resolve(client, line)
 
     def _run(self, view: PlanView, call: Call) -> Value:
-        """Finds the script's text, decides whether it runs on one group of keys or across groups, and runs it."""
         # hot path
         scripts = view.node.scripts
         line = _held_back_if_long(view, partial(self.with_text, call.client, call.arguments))
@@ -124,9 +116,7 @@ class ScriptFunction(Function):
 
 
 def _held_back_if_long[T](view: PlanView, work: Callable[[], T]) -> T:
-    """Runs `work` in time slices, and returns its result. If the work pauses, later commands of the connection are held back,
-    so that they cannot pass the script (B1).
-    """
+    """Runs `work`. If it pauses, later commands of the connection wait, so that they cannot pass the script (B1)."""
     fiber = current()
     fiber.watchers = (view.hold_back_others,)
     try:
@@ -136,9 +126,7 @@ def _held_back_if_long[T](view: PlanView, work: Callable[[], T]) -> T:
 
 
 def _as_step(view: PlanView, line: Request, keys: list[bytes], crosses: bool = False, mutex: int = NO_MUTEX) -> Value:
-    """Runs a script as one step on these keys, or across groups with `crosses`, and answers the client. A script that has
-    published messages before takes a mutex, so that its messages keep their order.
-    """
+    """Runs a script as one step, and answers the client. One that has published messages before takes a mutex."""
     call = view.call
     writes = not view.call.command.only_reads
     if not call.updating and (not keys or HASHTAG in keys[0]):
@@ -153,9 +141,7 @@ def _as_step(view: PlanView, line: Request, keys: list[bytes], crosses: bool = F
 
 
 class _Usual(Struct, Sink):
-    """Receives the outcome of a script that began as a step on one key, and passes it to the client. It starts the script
-    again from a plan if the script needs a mutex or other groups of keys, or if a raised level found no quorum.
-    """
+    """The sink of a script that began on one key. It starts a plan if the script needs a mutex, other groups or a lower level."""
 
     call: Call
     line: Request
@@ -182,9 +168,7 @@ class _Usual(Struct, Sink):
 
 
 def _on_first_key_used(view: PlanView, line: Request, named: list[bytes]) -> Value:
-    """Runs a script whose group of keys is not known in advance. The script first runs on this node, without a lease. As soon
-    as it uses a key, it begins again as a step on that key's group, or across groups.
-    """
+    """Runs a script here without a lease until it uses a key, and then again as a step on that key's group, or across groups."""
     call = view.call
     node = view.node
     bucket = view.bucket
@@ -206,9 +190,8 @@ def _on_first_key_used(view: PlanView, line: Request, named: list[bytes]) -> Val
 
 
 def _answer(call: Call, line: Request, may_have_published: bool, result: Result) -> None:
-    """Publishes the messages of a finished script, sends its reply, and remembers whether the script publishes. The messages
-    wait for the earlier replies of the connection, so that they cannot overtake those of an earlier script, even if no mutex
-    was held.
+    """Publishes the messages of a script, and replies. The messages wait for the earlier replies of the connection, so that they
+    cannot overtake those of an earlier script, even if no mutex was held.
     """
     (reply,) = result.replies
     (later,) = result.later

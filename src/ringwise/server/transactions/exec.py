@@ -44,11 +44,7 @@ REFUSED_ALONE = b"-ERR this command was refused, but others of its batch may hav
 
 
 class Transaction(ReplySink):
-    """Runs the commands of a MULTI at EXEC, and collects their replies. Its methods run on fibers.
-
-    The commands run as one atomic step if they can. Otherwise they are cut into *pieces*, each of which is atomic if it can
-    be.
-    """
+    """The commands of a MULTI at EXEC, and their replies. Its methods run on fibers."""
 
     def __init__(self, call: Call, commands: list[Request]) -> None:
         self.client = call.client
@@ -74,9 +70,7 @@ class Transaction(ReplySink):
         return Encoded(b"*%d\r\n" % len(self.replies) + b"".join(self.replies))  # type: ignore[arg-type]
 
     def _complete(self, positions: Sequence[int], known: Known) -> None:
-        """Stores the `known` replies of the commands at these positions, and runs those that have no reply yet, one after
-        another. `known` is indexed by a command's place in `positions`.
-        """
+        """Stores the `known` replies, which are indexed by their place in `positions`, and runs the other commands in turn."""
         # hot path
         for number, at in enumerate(positions):
             if type(reply := known.get(number)) is bytes:
@@ -105,9 +99,7 @@ class Transaction(ReplySink):
         wait_for_each(lambda at, then: self._begin(pieces[at], then), range(len(pieces)), len(pieces))
 
     def _begin(self, positions: list[int], then: Work) -> None:
-        """Starts the piece that consists of the commands at these positions, and calls `then` when it is answered. A piece of
-        several commands gets a call of its own, with a negative index.
-        """
+        """Starts a piece, and calls `then` when it is answered. One of several commands gets a call with a negative index."""
         client = self.client
         call = self._call
         if len(positions) == 1:
@@ -133,9 +125,7 @@ class Transaction(ReplySink):
         return self.client.permit.patience.has_given_up(self._began_ms)
 
     def fill(self, index: int, reply: bytes) -> None:
-        """Stores the reply to a piece that was under way, and lets the transaction go on. If a piece of several commands has
-        failed, each of them gets the error.
-        """
+        """Stores the reply to a piece. If a piece of several commands has failed, each of them gets the error."""
         positions, then = self._under_way.pop(index)
         for at in positions:
             self._keep(at, reply)

@@ -24,9 +24,7 @@ IMMEDIATE = frozenset(("exec", "discard", "multi", "watch", "quit", "reset"))
 def queue_up(
     client: Client, table: CommandTable, queue: CommandQueue, arguments: Request, batch: ReplyBatch, index: int
 ) -> bool:
-    """Adds a command to the open MULTI, answers QUEUED, and returns True. A command that cannot be queued gets its error
-    instead, and makes EXEC fail. Returns False, and does nothing, for a command that runs at once, such as EXEC.
-    """
+    """Queues a command, or refuses it and so spoils the MULTI. Returns False for one that runs at once, such as EXEC."""
     command = table.find(arguments[0])
     if command is not None and command.name in IMMEDIATE:
         return False
@@ -47,9 +45,7 @@ def queue_up(
 
 
 def _check(client: Client, table: CommandTable, arguments: Request) -> None:
-    """Raises a Failure if a command cannot be queued in a MULTI: the command or its subcommand is unknown, has a wrong number
-    of arguments, or is HELLO, SAVE or SHUTDOWN. It also checks the command inside RW.AT.
-    """
+    """Raises a Failure if a command cannot be queued in a MULTI."""
     if arguments[0].lower() in (b"save", b"shutdown"):
         raise CommandError("ERR Command not allowed inside a transaction")
     command = table.find(arguments[0])

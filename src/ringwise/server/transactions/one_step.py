@@ -62,14 +62,10 @@ class Cut(Exception):
 
 
 class OneStep:
-    """Runs the commands of a MULTI that are on keys as one atomic step. TIME is part of the step, and messages are published
-    as soon as the step is stored. Other commands, such as PING, are left for the caller to run afterwards.
-    """
+    """Runs the commands on keys, TIME and the messages of a MULTI as one step. The caller then runs the others, such as PING."""
 
     def __init__(self, call: Call, watch: Watch | None, commands: Sequence[Request], is_all: bool) -> None:
-        """Examines the commands, and works out their keys, groups and consistency level. With many commands, it pauses for
-        other clients. `is_all` is False for a piece of a MULTI that was cut; a piece stays within one group.
-        """
+        """`is_all` is False for a piece of a MULTI, which stays within one group. With many commands, this pauses."""
         self._call = call
         self._watch = watch
         self._commands = commands
@@ -151,9 +147,7 @@ class OneStep:
         return True
 
     def _with_text(self, function: Function, line: Request) -> Request:
-        """Returns the call of a script as a line that carries the script's text, so that any owner can run it. A script that
-        an earlier line of the MULTI loads is taken as if it came with EVAL, because SCRIPT LOAD runs only after the step.
-        """
+        """Returns a script's call with its text, which may come from a SCRIPT LOAD of this MULTI that has not run yet."""
         assert isinstance(function, ScriptFunction)
         if function.by_digest and (text := self._loaded.get(line[1].lower())) is not None:
             function = scripts.eval_
@@ -194,10 +188,9 @@ class OneStep:
         return not ends_stage(self._call.table.innermost(line)[0] or command)
 
     def run(self, view: PlanView) -> Known | None:
-        """Runs the transaction, and returns the replies by position, or None if a watched key has changed. A command without
-        a reply has not run, and is left to the caller.
-
-        Raises Cut if the commands have to run in pieces, and a Failure if the transaction fails.
+        """Runs the transaction, and returns the replies by position, or None if a watched key has changed. A command without a
+        reply has not run, and is left to the caller. Raises Cut if the commands have to run in pieces, and a Failure if the
+        transaction fails.
         """
         node = self._call.node
         watch = self._watch
@@ -339,9 +332,7 @@ class OneStep:
         return any(function.decides(view_of(call.node, line, call.client.protocol)) for function, line in unparsed)
 
     def _run_alone(self, view: PlanView, key: bytes) -> Known:
-        """Runs a transaction that has one read and some messages, and returns the replies by position. The read runs as an
-        ordinary command under the mutex for publishing, because unlike a step, that does not wait for an owner that hangs.
-        """
+        """Runs one read with some messages. The read is an ordinary command, which does not wait for an owner that hangs."""
         call = self._call
         (line,) = self._lines.values()
         (level,) = self._levels.values()
@@ -369,10 +360,8 @@ class OneStep:
             self._call.client.clients.hits += len(self._gets) - misses
 
     def _finished(self, result: Result) -> dict[int, bytes | Callable[[], bytes]]:
-        """Publishes the messages of a stored step in their order, and returns the replies by position. The caller holds the
-        mutex that keeps other publishers out.
-
-        Behind a barrier, such as SUBSCRIBE, the reply is a function that publishes when it is called.
+        """Publishes the messages of a stored step, whose mutex the caller holds, and returns the replies by position. Behind a
+        barrier, such as SUBSCRIBE, the reply is a function that publishes when it is called.
         """
         call = self._call
         positions = list(self._lines)
@@ -383,9 +372,7 @@ class OneStep:
 
 
 class _Needs:
-    """Sums up what the commands of a transaction declare: the level and the members that they need, and whether any has a
-    condition, reads first, or cannot be in a step.
-    """
+    """What the commands of a transaction declare, summed up."""
 
     is_conditional = reads = is_apart = False
 
@@ -429,9 +416,6 @@ class _OneReply(ReplySink):
 
 
 def _reply_to_read(view: View, function: Function | None) -> bytes:
-    """Runs a read command on the records in the view, and returns its encoded reply, or an error if a page is damaged. It may
-    pause for other clients.
-    """
     try:
         return view.at_length(reply_to, view, function)
     except PageUnreadable as fault:

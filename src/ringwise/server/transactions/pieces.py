@@ -32,9 +32,7 @@ Wave = list[list[int]]  # Each piece is the positions of its commands.
 
 
 class _Piece(Struct, eq=False, gc=False):
-    """Is some commands of a MULTI that run together. It keeps the positions of its first and last writes of each kind, by
-    which pieces are ordered.
-    """
+    """Commands that run together, with the positions of their first and last writes of each kind."""
 
     round: int  # It is later than that of the pieces with which it shares a group.
     positions: list[int]
@@ -45,11 +43,8 @@ class _Piece(Struct, eq=False, gc=False):
     stored: set[bytes] = set()
 
     def note(self, role: int, at: int, keys: list[bytes]) -> None:
-        """Records that the command at position `at` is a write with this role (connection/waves.py), for the ordering of
-        pieces.
-
-        A deletion that further writes of the piece follow releases nothing, and so waits for nothing. Nobody has to wait for
-        a stored value that the piece deletes again.
+        """Notes a write with this role. A deletion that further writes of the piece follow releases nothing, and so waits for
+        nothing. Nobody has to wait for a stored value that the piece deletes again.
         """
         if role == DELETES:
             self.stored.difference_update(keys)
@@ -67,9 +62,7 @@ class _Piece(Struct, eq=False, gc=False):
 
 
 def _in_waves(pieces: list[_Piece]) -> Iterator[list[_Piece]]:
-    """Yields the pieces in waves that run one after another. Each piece is in the first wave in which it waits for no other
-    piece. If some wait for each other, the one with the earliest store goes ahead.
-    """
+    """Yields each piece in the first wave in which it waits for no other. In a circle, the earliest store goes ahead."""
     stores = OrderedDict.fromkeys(paced_if_many(sorted(pieces, key=attrgetter("first_store"))))
     writes = OrderedDict.fromkeys(paced_if_many(sorted(pieces, key=attrgetter("first_write"))))
     behind_stores = sorted(pieces, key=attrgetter("last_handover"))[::-1]
@@ -101,17 +94,13 @@ def _in_waves(pieces: list[_Piece]) -> Iterator[list[_Piece]]:
 
 
 def ends_stage(command: Command) -> bool:
-    """Returns whether a command without keys divides a MULTI, so that no transaction can contain commands from both sides of
-    it. It does if it concerns all keys, as FLUSHDB does, or changes the meaning of later commands, as SELECT does.
-    """
+    """Returns whether no transaction can span this command without keys, as none can span FLUSHDB or SELECT."""
     concerns_keys = command.barrier and command.group != "pubsub" and command.name != "wait"
     return concerns_keys or command.name in CHANGE_THE_MEANING
 
 
 class Stage:
-    """Cuts a stretch of a MULTI into pieces. The stretch runs from `start` through the first command that concerns all keys,
-    or changes the meaning of later commands. The constructor may pause for other clients.
-    """
+    """The pieces of a MULTI from `start` through the first command that `ends_stage`. The constructor may pause."""
 
     def __init__(self, call: Call, commands: Sequence[Request], start: int) -> None:
         self._call = call
@@ -135,9 +124,7 @@ class Stage:
         return [sorted(piece.positions for piece in wave) for wave in paced(waves)]
 
     def _add(self, at: int, whole_line: Request) -> bool:
-        """Puts the command at position `at` into the open piece of its group, or into a new piece. A command without keys is
-        set aside to run afterwards. Returns False if the command ends the stage.
-        """
+        """Puts a command into the open piece of its group, or into a new one. Returns False if the command ends the stage."""
         command, line = self._call.table.innermost(whole_line)
         assert command is not None, "or it would not have been queued"
         function = command.handler if isinstance(command.handler, Function) else None
@@ -164,9 +151,7 @@ class Stage:
         return True
 
     def _new_piece(self, at: int, names: set[bytes], is_script: bool) -> _Piece:
-        """Begins and returns a new piece for the command at position `at`, which runs after the earlier pieces on the groups
-        `names`. A script gets a round of its own after all earlier commands, because it may use any key, and may publish.
-        """
+        """Begins a piece behind the earlier ones on the groups `names`. A script follows all, because it may use any key."""
         earlier = [*filter(None, [self._open.pop(name, None) or self._closed.get(name) for name in names])]
         if is_script:
             self._place_keyless()

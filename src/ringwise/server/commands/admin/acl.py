@@ -97,9 +97,7 @@ def deluser(call: Call, _name: bytes, *names: bytes) -> Value:
 
 @planned
 def load(call: Call, _name: bytes, text: bytes | None = None, option: bytes = b"") -> Value:
-    """Runs ACL LOAD text [PRUNE], and returns the number of users in the text. These replace the users of the same names.
-    PRUNE removes all others except the default user.
-    """
+    """Replaces the users that the text names, and returns their number. PRUNE removes all others except the default user."""
     if text is None:
         raise Refused("This Redis instance is not configured to use an ACL file; use 'ringwise user load FILE'")
     if option.upper() not in (b"", b"PRUNE"):
@@ -114,9 +112,8 @@ def load(call: Call, _name: bytes, text: bytes | None = None, option: bytes = b"
 
 
 def _change(call: Call, changes_of: Callable[[Document], Changes]) -> None:
-    """Changes the users in the topology document, and waits until the members have agreed. `changes_of` computes the changes
-    from a document. The agreement may be tried several times, so a change that has already taken effect is not applied again.
-    A client that removes its own user is disconnected after the reply.
+    """Has the members agree on the changes that `changes_of` computes. A client that removes its own user is disconnected after
+    the reply.
     """
     made: list[list[User]] = []
 
@@ -163,9 +160,7 @@ def check_peer_port(call: Call, document: Document, changed: Document | None) ->
 
 
 def _check_name(table: CommandTable, rule: str) -> None:
-    """Raises ValueError unless a rule such as "+get" or "-@write" names a known command or category. Commands of Redis that
-    Ringwise does not serve are accepted, so that the users of a Redis server can be loaded.
-    """
+    """Raises ValueError for an unknown command or category. Unserved commands of Redis pass, so that its users can be loaded."""
     if rule[1:].startswith("@"):
         is_known = rule[2:] in CATEGORIES
     else:
@@ -205,9 +200,7 @@ def cat(call: Call) -> None:
 
 @planned
 def dryrun(call: Call, _name: bytes, name: bytes, *words: bytes) -> Value:
-    """Answers ACL DRYRUN: OK if the user may run the command, and otherwise the reason why not. The command is judged in the
-    bucket that a new connection of that user has selected.
-    """
+    """Judges the command in the bucket that a new connection of that user has selected."""
     rights = rights_of(document_of(call.node), name)
     (command, line) = call.table.innermost(list(words))
     if rights is None:

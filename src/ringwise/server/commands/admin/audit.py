@@ -57,9 +57,7 @@ class _AuditedCall(Call):
 
 
 def audited(command: Command) -> Command:
-    """Returns a copy of a command whose handler writes to the audit log before it runs, and again if it fails. A command that
-    is never audited is returned unchanged.
-    """
+    """Returns the command with a handler that writes to the audit log, if it is one of `_LOGGED`."""
     if command.name not in _LOGGED:
         return command
     subcommands = _LOGGED[command.name]

@@ -143,10 +143,7 @@ def _checked(users: list[User]) -> list[User]:
 
 
 def _without_users(document: Document) -> bytes:
-    """Returns the encoded topology document for the command line, which refuses a format that it does not know.
-
-    The document has no users, since any client may ask for it, and their rules have the hashes of passwords.
-    """
+    """Encodes the document without the users, since any client may ask for it, and their rules have the hashes of passwords."""
     return msgspec.structs.replace(document, users=[]).encode()
 
 

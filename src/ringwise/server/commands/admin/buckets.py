@@ -35,18 +35,13 @@ INT_MAX = 2**31 - 1  # Redis's own limit, which its error names
 
 
 def select(call: Call) -> None:
-    """Runs SELECT, which switches the connection to a bucket. The argument is a number from 0 to 15, as in Redis, or a
-    bucket's name.
-    """
     label = call.arguments[1].decode("utf-8", "replace")
     call.client.select(_bucket(call, label) if buckets.is_name(label) else numbered_bucket(call, call.arguments[1]))
     call.reply(OK)
 
 
 def numbered_bucket(call: Call | View, text: bytes) -> Node:
-    """Returns the node's view of the bucket whose number is `text`. Raises CommandError, in Redis's words, unless that is a
-    number from 0 to 15.
-    """
+    """Returns the node's view of a bucket from 0 to 15, or raises CommandError in Redis's words."""
     number = integer_of(text)
     if not -INT_MAX - 1 <= number <= INT_MAX:
         raise CommandError(f"ERR value is out of range, value must between {-INT_MAX - 1} and {INT_MAX}")
@@ -93,9 +88,7 @@ def _visible(call: Call, document: Document) -> list[BucketRules]:
 
 
 def _usage(call: Call) -> Value:
-    """Returns the reply to RW.BUCKET USAGE, with an entry for each bucket that the user may see. Keys and bytes count one
-    copy of the whole bucket. Requests count only this node's clients.
-    """
+    """Keys and bytes count one copy of the whole bucket, but requests count only this node's clients."""
     wait(call.node.key_counts.update)
     counts = call.node.key_counts.buckets
     usage = []
@@ -160,9 +153,7 @@ def _settings(call: Call, words: Sequence[bytes]) -> Settings:
 
 
 def _check_function(call: Call, policy: str) -> None:
-    """Raises CommandError if a policy names a merge function that this node lacks. Other nodes are not checked: one that
-    lacks the function keeps siblings.
-    """
+    """Raises CommandError if this node lacks the policy's merge function. Another node that lacks it keeps siblings."""
     name = policy.removeprefix(buckets.MERGE)
     names = call.node.merging.names
     if name != policy and name not in names:
@@ -173,9 +164,7 @@ def _check_function(call: Call, policy: str) -> None:
 
 
 def _change(call: Call, change: Callable[..., Document | None], label: str) -> Value:
-    """Creates or alters a bucket, and returns its new rules. A change that needs an empty bucket first asks all owners
-    whether it has keys.
-    """
+    """Creates or alters a bucket, and returns its new rules. If the bucket has to be empty, it first asks all owners."""
     try:
         decided = _decide(call, change)
     except buckets.NeedsEmpty as refusal:
@@ -189,10 +178,7 @@ def _change(call: Call, change: Callable[..., Document | None], label: str) -> V
 
 
 def _decide(call: Call, change: Change, emptied: str | None = None) -> Document:
-    """Applies a change of a bucket to the topology, and returns the new document. Raises NeedsEmpty or a Failure.
-
-    `emptied` names the bucket if the change discards its keys, and is therefore guarded as a flush is (T3).
-    """
+    """Has the members agree on a change, or raises NeedsEmpty. One that empties a bucket is guarded as a flush is (T3)."""
     try:
         change(document_of(call.node))  # a refusal needs no majority
     except buckets.NeedsEmpty:
@@ -241,9 +227,7 @@ def described(rules: BucketRules) -> dict[bytes | str, Value]:
 
 
 def flush(call: Call, _how: Annotated[None, choice(ASYNC=None, SYNC=None)] = None, *, of_all: bool) -> Value:
-    """Removes all keys of the selected bucket at once, or of every bucket with `of_all`. ASYNC and SYNC make no difference:
-    the space is freed in the background.
-    """
+    """ASYNC and SYNC make no difference: the keys go at once, and their space is freed in the background."""
     call.hold_back_others()
     is_abandoned = partial(call.is_abandoned, 0)
     if of_all:

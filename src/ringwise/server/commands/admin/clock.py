@@ -8,9 +8,7 @@ from ringwise.wire.replies import Value
 
 
 def time_of(node: Node) -> Value:
-    """Returns the reply to TIME: the seconds and microseconds of the node's hybrid logical clock. No two calls on a node
-    return the same time.
-    """
+    """Returns the seconds and microseconds of the clock. No two calls on a node return the same time."""
     return [b"%d" % part for part in divmod(node.clock.next_us(node.now.wall_ms), 1_000_000)]
 
 

@@ -25,10 +25,7 @@ DISABLED = "ERR This instance has cluster support disabled"  # Programs look for
 
 
 def unless_hidden(command: Command) -> Command:
-    """Returns the command with a handler that refuses it where `--hide-cluster` applies.
-
-    Ringwise's own tools are exempt, because they find the members with CLUSTER NODES.
-    """
+    """Lets the command be refused under `--hide-cluster`, except for Ringwise's tools, which find the members by it."""
     served = CommandTable(command.subcommands)
     unserved = SUBCOMMANDS.get(command.name, {})
 
@@ -49,9 +46,7 @@ def member_name(member: NodeId) -> str:
 
 
 def cached(describe: Callable[[Call, ClusterMap], Value]) -> Callable[[Call], None]:
-    """Returns a command handler that answers with the result of `describe`. The encoded reply is reused until the topology or
-    the state of a member changes.
-    """
+    """Returns a handler that answers with the result of `describe`, which it reuses while the cluster map stays."""
 
     def run(call: Call) -> None:
         clients = call.client.clients
@@ -66,10 +61,7 @@ def cached(describe: Callable[[Call, ClusterMap], Value]) -> Callable[[Call], No
 
 
 def slot_map(describe: Callable[[Call, ClusterMap], Value]) -> Callable[[Call], None]:
-    """Returns a handler with a cached reply, as `cached` does, for a command from which clients learn the primary of each
-    slot. The handler also has the primaries remember the slots that the map gives them, so that their SCAN lists these.
-    Ringwise's own tools skip that, because they only look for the members.
-    """
+    """Does as `cached`, and tells the primaries of their slots, unless the client is one of Ringwise's own tools."""
     reply = cached(describe)
 
     def run(call: Call) -> None:
@@ -147,11 +139,8 @@ def _shard_node(node: Node, owner: NodeId, port: int, first: bool) -> Value:
 
 
 def nodes(call: Call) -> None:
-    """Answers CLUSTER NODES with one line for each member, which has the slots whose primary it is.
-
-    Lettuce takes these lines as its map. It scans every node in them, and keeps commands waiting for a dead node for as long
-    as that is listed. So Lettuce gets only the primaries. StackExchange.Redis takes any such lines as a sign of cluster mode,
-    so it gets an error on a standalone connection.
+    """Answers CLUSTER NODES. Lettuce scans every listed node, and waits for a dead one, so it gets only the primaries.
+    StackExchange.Redis takes any such lines as a sign of cluster mode, so it gets an error on a standalone connection.
     """
     if call.client.mode == "standalone" and call.client.profile.library_name.startswith("SE.Redis"):
         raise CommandError(DISABLED)
@@ -182,9 +171,7 @@ def _node_lines(node: Node, cluster: ClusterMap, ports: dict[NodeId, int]) -> st
 
 
 def _failing(node: Node, member: NodeId) -> str:
-    """Returns the failure flag of a member for CLUSTER NODES, with its leading comma, or "" if the member is up. It is `fail`
-    if gossip has declared the member dead. It is `fail?` if gossip suspects the member, or only this node cannot reach it.
-    """
+    """Returns ",fail" if gossip has declared a member dead, ",fail?" if it is suspected or out of reach, and else ""."""
     state = node.liveness.state(member)
     if state >= State.DEAD:
         return ",fail"
@@ -206,9 +193,7 @@ def info(call: Call) -> None:
 
 
 def _info(call: Call, _cluster: ClusterMap | None = None) -> Value:
-    """Returns the text of CLUSTER INFO. A slot counts as ok while a majority of its owners in this data centre is up, because
-    the default level then works for its keys.
-    """
+    """A slot counts as ok while a majority of its owners in this data centre is up, because the default level then works."""
     node = call.node
     topology = node.topology
     local = [topology.in_scope(number, LOCAL) for number in range(len(topology.sets))]
@@ -238,9 +223,7 @@ def my_id(call: Call) -> None:
 
 
 def links(call: Call) -> None:
-    """Answers CLUSTER LINKS with the connections that this node has opened to other members. The connections in the opposite
-    direction are not listed.
-    """
+    """Lists only the connections that this node has opened."""
     since = call.node.linked_since
     call.answer(
         [
@@ -258,15 +241,12 @@ def links(call: Call) -> None:
 
 
 def replicas(call: Call) -> None:
-    """Answers CLUSTER REPLICAS with an empty list, because CLUSTER NODES shows every member as a primary. Raises CommandError
-    if the named node is not a member.
-    """
+    """Answers with an empty list, because CLUSTER NODES shows every member as a primary."""
     _member_of(call)
     call.answer([])
 
 
 def count_failure_reports(call: Call) -> None:
-    """Answers CLUSTER COUNT-FAILURE-REPORTS with 1 if this node sees the named member as down, and otherwise with 0."""
     call.answer(int(not is_up(call.node, _member_of(call))))
 
 

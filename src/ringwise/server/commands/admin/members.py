@@ -69,9 +69,7 @@ class _Removal(Options):
 
 @planned
 def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Value:
-    """Runs the subcommand of RW.MEMBERS that `action` names, or lists the members' addresses if there is none. A subcommand
-    that changes the topology answers with the epoch that has the change.
-    """
+    """A subcommand that changes the topology answers with the epoch that has the change."""
     node = call.node
     change: Callable[..., None]
     document_of(node)
@@ -123,9 +121,7 @@ def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Value:
 
 
 def _aborted(node: Node, document: Document) -> Value:
-    """Returns the reply to RW.MEMBERS ABORT. Besides the epoch, it names the members that the abort has removed because they
-    are down, and those that are down and have yet to leave.
-    """
+    """Returns the reply to ABORT, which names the members that are down: those that it has removed, and those yet to leave."""
     leaving = [each for each in document.members if not each.weight and each.id not in document.former_ids]
     down: dict[bytes | str, Value] = {
         "removed": [each.name for each in document.former if each.epoch == document.epoch],
@@ -135,9 +131,7 @@ def _aborted(node: Node, document: Document) -> Value:
 
 
 def _addresses(node: Node) -> list[list[Value]]:
-    """Returns the addresses of the members, in one list for each data centre. Clients try them in this order, so the data
-    centre of this node comes first.
-    """
+    """Returns the members' addresses by data centre. That of this node comes first, because clients try them in order."""
     addresses: dict[str, list[Value]] = {node.topology.datacenter: []}
     for member in node.topology.members.values():
         host = f"[{member.public_host}]" if ":" in member.public_host else member.public_host  # IPv6
@@ -223,9 +217,7 @@ def _outage(node: Node, document: Document, down: Collection[NodeId]) -> dict[by
 
 
 def _under_way(node: Node, document: Document) -> dict[bytes | str, Value]:
-    """Returns two fields of RW.MEMBERS STATUS on the unfinished moves. `arriving` has the number of slots that each member is
-    copying now, and `switched` the number that their new owners already have.
-    """
+    """Returns how many slots each member is copying now, and how many their new owners already have."""
     arriving = Counter[str]()
     switched = 0
     for number, size in document.route_sizes.items() if document.table.routes else ():
@@ -238,9 +230,7 @@ def _under_way(node: Node, document: Document) -> dict[bytes | str, Value]:
 
 
 def _sets(document: Document) -> dict[bytes | str, Value]:
-    """Returns two fields of RW.MEMBERS STATUS: the number of distinct sets of owners, and whether regrouping is worthwhile.
-    While a change is under way, it returns no fields.
-    """
+    """Returns the number of distinct sets of owners, and whether regrouping is worthwhile, unless a change is under way."""
     if document.settled:
         return {}
     lists = [document.routes[number].lists[0] for number in set(document.numbers[:SLOTS])]
@@ -251,9 +241,7 @@ def _sets(document: Document) -> dict[bytes | str, Value]:
 
 
 def moves_made(document: Document) -> int:
-    """Returns how many moves of slots the current change has finished. That is 0 if no change is under way, or if it has yet
-    to be planned.
-    """
+    """Returns how many moves of slots the current change has finished, or 0 without a planned change."""
     return 0 if document.unplanned or not document.settled else document.planned_moves - document.moves_left()
 
 

@@ -28,10 +28,7 @@ def monitor(call: Call) -> None:
 
 
 def show_to_monitors(sender: Client, table: CommandTable, requests: list[Request], waiting: Iterable[Request]) -> None:
-    """Sends a client's new requests to all other connections that run MONITOR, and closes any monitor that has lost its
-    right. `waiting` has the sender's earlier requests that have not run yet; a SELECT among them decides which bucket is
-    shown.
-    """
+    """Sends new requests to the monitors. A SELECT among the earlier ones that are `waiting` decides which bucket is shown."""
     node = reduce(selected_after, waiting, sender.node)
     lines = []
     for request in requests:

@@ -31,18 +31,13 @@ def rw_replace(call: Call, name: bytes = b"STATUS", machine: bytes | None = None
 
 
 def change_machine(call: Call, kind: MachineChange, name: bytes) -> Value:
-    """Applies a change, such as a removal or a replacement, to all members on the named machine. Returns a reply with the
-    machine, the names of its members and the new epoch.
-    """
+    """Applies a change to all members on the named machine, and returns the reply."""
     call.hold_back_others()
     members, epoch = wait(partial(call.node.change_machine, kind, printable(name, MACHINE_NAME_BYTES_MAX)))
     return {"machine": name, "nodes": [member.name for member in members], "epoch": epoch}
 
 
 def _status(node: Node) -> Value:
-    """Returns the reply to RW.REPLACE STATUS: the lost members, those that are being filled, the number of under-replicated
-    slots, and the progress of this node's own bootstrap.
-    """
     topology = node.topology
     document = topology.document
     return {

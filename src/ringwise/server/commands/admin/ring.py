@@ -66,9 +66,7 @@ def _ring(topology: Topology) -> Value:
 
 
 def fair_shares(weights: dict[bytes, float], copies: int) -> dict[bytes, float]:
-    """Divides `copies` slot copies among the nodes in proportion to their weights, and returns each node's share. No node
-    gets more than one copy of every slot; its excess goes to the others.
-    """
+    """Divides slot copies among nodes by their weights. No node gets more than one copy of every slot."""
     fair: dict[bytes, float] = {}
     rest = dict(weights)
     while rest:

@@ -34,9 +34,7 @@ _Service: TypeAlias = Annotated[bytes, _service]
 
 @planned
 def master_address(call: Call, _name: bytes, service: bytes) -> Value:
-    """Answers SENTINEL GET-MASTER-ADDR-BY-NAME with the host and port of a ready node. The reply is null if no node is ready
-    or the service is unknown, and a client then asks the next node of its list.
-    """
+    """The reply is null if no node is ready or the service is unknown, and a client then asks the next node of its list."""
     named = wait(call.node.sentinel.ask) if service in SERVICE_NAMES else None
     return [named.public_host, str(named.port)] if named else NULL_ARRAY[call.client.protocol]
 
@@ -54,11 +52,9 @@ def master(call: Call, _name: bytes, service: _Service) -> Value:
 
 @planned
 def replicas(call: Call, _name: bytes, _service: _Service) -> Value:
-    """Answers SENTINEL REPLICAS with one ready node, or with none if no node is ready. An empty list makes clients ask every
-    other node, also one that hangs.
-
-    Ruby's client refuses a replica whose ROLE is master. So it gets the cluster port of this node, where `role` expects it
-    and answers as a replica.
+    """Names one ready node if there is any, because an empty list makes clients ask every other node, also one that hangs. Ruby's
+    client refuses a replica whose ROLE is master. So it gets the cluster port of this node, where `role` expects it and answers
+    as a replica.
     """
     is_ruby = call.arguments[:2] == RUBY_ASKS and _may_be_ruby(call.client)
     if (is_ruby and call.node.readiness.why_not() is not None) or not (named := wait(call.node.sentinel.ask)):
@@ -82,12 +78,9 @@ def replicas(call: Call, _name: bytes, _service: _Service) -> Value:
 
 
 def role(call: Call) -> None:
-    """Answers ROLE with master, because every node takes writes. Only a client that `replicas` has just sent here for a
-    replica is told slave.
-
-    The handshake of Ruby's client may be a bare ROLE, like that of any other client, so it is recognised by its recent
-    SENTINEL REPLICAS. If it connects later, for one more connection of a pool, it is told master, and asks the sentinel
-    again.
+    """Answers master, except to a client that `replicas` has just sent here. The handshake of Ruby's client may be a bare ROLE,
+    like that of any other client, so it is recognised by its recent SENTINEL REPLICAS. If it connects later, for one more
+    connection of a pool, it is told master, and asks the sentinel again.
     """
     client = call.client
     if client.profile.on_cluster_port and _host_of(client) in _seekers(client) and _may_be_ruby(client):
@@ -99,9 +92,7 @@ def role(call: Call) -> None:
 
 
 def _seekers(client: Client) -> dict[str, float]:
-    """Returns the hosts that have recently asked for a replica and are still expected to connect, each with its deadline in
-    milliseconds. Expired entries are removed first.
-    """
+    """Returns the hosts that have asked for a replica and are still expected to connect, with their deadlines."""
     seekers = client.clients.replica_seekers
     while seekers and seekers[oldest := next(iter(seekers))] <= client.now.now_ms:
         del seekers[oldest]
@@ -113,9 +104,7 @@ def _host_of(client: Client) -> str:
 
 
 def _may_be_ruby(client: Client) -> bool:
-    """Returns whether a client could be redis-rb or redis-client. Unlike most libraries, these need not tell their names, so
-    a client without a library name counts too.
-    """
+    """Returns whether a client could be redis-rb or redis-client, which need not tell their names."""
     return not client.profile.library_name or client.profile.library_name.startswith(("redis-rb", "redis-client"))
 
 

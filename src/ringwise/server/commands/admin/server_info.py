@@ -45,9 +45,7 @@ from ringwise.wire.replies import OK, Simple, Value, Verbatim
 
 @planned
 def save(call: Call) -> Value:
-    """Flushes all writes so far to this node's storage engines, and answers with OK when they are stored. Raises Failure if
-    the flush fails.
-    """
+    """Flushes all writes so far to this node's storage engines, and answers when they are stored."""
     if (error := wait(call.client.clients.save)) is not None:
         raise Failure(f"this node cannot flush: {' '.join(str(error).split())}")
     return DONE
@@ -58,17 +56,12 @@ def command_count(call: Call) -> None:
 
 
 def _named(call: Call) -> list[Command | None]:
-    """Returns the commands that the arguments of COMMAND INFO or COMMAND DOCS name, with None for an unknown name. Without
-    names, it returns all commands.
-    """
+    """Returns the commands that the arguments name, with None for an unknown one, or all commands if they name none."""
     names = call.arguments[2:]
     return [call.table.find(name) for name in names] if names else list(call.table.commands.values())
 
 
 def command_info(call: Call) -> None:
-    """Answers COMMAND INFO [name …], and COMMAND without a subcommand, with the arity, flags and key positions of each
-    command.
-    """
     call.answer([None if each is None else _info(each) for each in _named(call)])
 
 
@@ -82,7 +75,6 @@ class _ListOptions(Options):
 
 @planned
 def command_list(call: Call, _name: bytes, options: _ListOptions) -> Value:
-    """Answers COMMAND LIST [FILTERBY MODULE | ACLCAT | PATTERN …] with the names of the matching commands."""
     commands = call.table.commands
     pattern = options.filterby[1].decode("utf-8", "replace")
     match options.filterby[0]:
@@ -193,7 +185,6 @@ ENCODING_SETTINGS = {
 
 
 def config_get(call: Call) -> None:
-    """Answers CONFIG GET with the settings whose names match one of the glob patterns."""
     patterns = [pattern.decode("utf-8", "replace").lower() for pattern in call.arguments[2:]]
     settings = _settings(call)
     call.answer({name: value for name, value in settings.items() if any(fnmatchcase(name, each) for each in patterns)})
@@ -201,9 +192,7 @@ def config_get(call: Call) -> None:
 
 @planned
 def config_set(call: Call, _name: bytes, *pairs: bytes) -> Value:
-    """Runs CONFIG SET. All values are checked first, so either all settings change or none. Most settings are fixed when the
-    node starts, and may only be set to the value that they already have.
-    """
+    """Changes all settings or none. Most are fixed at the start, and may only be set to the value that they have."""
     if len(pairs) % 2:
         raise CommandError(wrong_arity("config|set"))
     settings = _settings(call)
@@ -258,7 +247,6 @@ def config_set(call: Call, _name: bytes, *pairs: bytes) -> Value:
 
 
 def _why_fixed(name: str) -> str:
-    """Returns why CONFIG SET cannot change this setting."""
     if name in _OPTIONS:
         return f"it is set when the node starts, by the option {_OPTIONS[name]} of ringwise serve"
     if name == "maxclients":
@@ -290,9 +278,7 @@ SLEEP_S_MAX = 60.0  # longer than any test waits
 
 
 def debug_sleep(call: Call) -> None:
-    """Runs DEBUG SLEEP, which answers with OK after the given number of seconds. Only this connection waits. Raises
-    CommandError unless the node was started with --debug-commands.
-    """
+    """Answers after so many seconds. Only this connection waits."""
     if not call.client.clients.debug:
         raise CommandError("ERR DEBUG is served only by nodes that were started with --debug-commands")
     try:
@@ -345,11 +331,7 @@ KEYSPACE_MS = 100.0  # how long INFO waits for a new estimate of the keys
 
 
 def info(call: Call) -> None:
-    """Answers INFO with the requested sections, which have the fields of Redis that apply here or that clients rely on.
-
-    The keyspace section waits up to KEYSPACE_MS for a new count of keys. A bare INFO with which a program greets each new
-    connection may get a cached reply (monitoring/info_cache.py).
-    """
+    """Answers with the fields of Redis that apply here, or that clients rely on. A greeting may get a cached reply."""
     is_greeting = call.client.profile.note_info() and len(call.arguments) == 1
     if is_greeting and (text := call.client.clients.info_cache.get(_variant(call), call.node.now.now_ms)):
         call.answer(Verbatim(text))
@@ -373,9 +355,7 @@ def info(call: Call) -> None:
 
 
 def _variant(call: Call) -> Hashable:
-    """Returns the key under which a reply to INFO is cached. It holds everything that makes the reply differ between clients,
-    and the epoch.
-    """
+    """Returns all that makes a cached reply to INFO differ between clients, and the epoch."""
     client = call.client
     buckets = None if client.login.rights.buckets is None else tuple(client.login.rights.buckets)
     return (
@@ -388,9 +368,7 @@ def _variant(call: Call) -> Hashable:
 
 
 def _answer_info(call: Call, is_greeting: bool, names: set[str]) -> None:
-    """Answers INFO with the sections in `names`. The reply is also cached if it `is_greeting`: a bare INFO, and the first of
-    its connection.
-    """
+    """Answers with these sections, and caches the reply to a bare INFO that is the first of its connection."""
     sections = _sections(call)
     if names & {"all", "everything"}:
         names = set(sections)
@@ -408,9 +386,7 @@ def _answer_info(call: Call, is_greeting: bool, names: set[str]) -> None:
 
 
 def _join_waits(node: Node) -> dict[str, str]:
-    """Returns the fields of INFO that say what empty nodes wait for. A member has one for each data centre that does not
-    count yet (T7). An empty node has one with the cluster's last answer.
-    """
+    """Returns what empty nodes wait for: on a member by data centre (T7), and on an empty node the cluster's last answer."""
     document = node.topology.document
     refused = node.paxos.refused
     if document is None:
@@ -432,10 +408,7 @@ def _bytes(name: str, size: int) -> dict[str, object]:
 
 
 def _keyspace(call: Call) -> dict[str, object]:
-    """Returns the keyspace section of INFO, with a field for each numbered bucket that has keys and that the user may see.
-    The counts are those of the whole cluster. On the cluster port they are this node's share, because cluster clients add up
-    the replies of all nodes.
-    """
+    """Counts the keys of the whole cluster, or on the cluster port this node's share, because its clients add up the replies."""
     document = call.node.topology.document
     buckets = call.node.key_counts.buckets
     members = call.node.topology.members
@@ -488,9 +461,7 @@ def _hot_keys(call: Call) -> dict[str, object]:
 
 
 def _blocking_keys(call: Call) -> dict[str, int]:
-    """Returns two fields of INFO: how many keys the blocked clients of this node wait for, and how many of these keys would
-    end a wait if they were deleted.
-    """
+    """Counts the keys that blocked clients wait for, and those whose deletion would end a wait."""
     awaited = {
         (each.node.bucket.number, key, is_for_group(role))
         for each in call.client.clients.sessions.values()
@@ -504,9 +475,8 @@ def _blocking_keys(call: Call) -> dict[str, int]:
 
 
 def _offers_cluster_mode(call: Call) -> bool:
-    """Returns whether INFO reports cluster_enabled to this client. It always does on the cluster port. Elsewhere the client
-    must see the cluster, and must still be in its first bucket: a tool that detects cluster mode connects anew without its
-    SELECT, and would then show the keys of another bucket.
+    """Returns whether INFO reports cluster_enabled. On the ordinary port, the client must still be in its first bucket: a tool
+    that detects cluster mode connects anew without its SELECT, and would then show the keys of another bucket.
     """
     client = call.client
     return client.profile.on_cluster_port or (
@@ -515,10 +485,8 @@ def _offers_cluster_mode(call: Call) -> bool:
 
 
 def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
-    """Returns, for each section of INFO, a function that computes its fields. So a client pays only for the sections that it
-    names.
-
-    A field keeps its type, because InfluxDB drops a whole point otherwise. So a number that is not known is left out.
+    """Returns a function for each section of INFO, so that a client pays only for those that it names. A field keeps its type,
+    because InfluxDB drops a whole point otherwise. So a number that is not known is left out.
     """
     node = call.node
     clients = call.client.clients

@@ -20,9 +20,7 @@ _SHOWN = 10  # entries of the slow log
 
 
 def counters(call: Call) -> dict[str, Counter[str]]:
-    """Returns copies of the counters of connections, commands and errors since the start of the node, grouped by what they
-    count.
-    """
+    """Returns copies of the node's counters since its start."""
     clients = call.client.clients
     rejected: Counter[str] = Counter()
     for refused in clients.errors.refusals.values():
@@ -51,9 +49,7 @@ def counters(call: Call) -> dict[str, Counter[str]]:
 
 
 def sections(call: Call) -> Sections:
-    """Returns the fields of the INFO sections stats, commandstats and errorstats. They count from the last CONFIG RESETSTAT,
-    or else from the start of the node.
-    """
+    """Returns the sections stats, commandstats and errorstats, counted from the last CONFIG RESETSTAT."""
     counted = counters(call)
     for name, before in call.client.clients.counted_from.items():
         counted[name].subtract(before)
@@ -75,7 +71,6 @@ def sections(call: Call) -> Sections:
 
 
 def reset(call: Call) -> None:
-    """Runs CONFIG RESETSTAT, after which the counters in INFO start from zero."""
     call.client.clients.reset_statistics(counters(call))
     call.reply(OK)
 
@@ -102,9 +97,7 @@ def slowlog_reset(call: Call) -> None:
 
 
 def latency_histogram(call: Call) -> None:
-    """Answers LATENCY HISTOGRAM for the named commands, or for all. For each bound in microseconds, a histogram has the
-    number of calls that took no longer.
-    """
+    """For each bound in microseconds, a histogram has the number of calls that took no longer."""
     wanted = {name.decode("ascii", "replace").lower() for name in call.arguments[2:]}
     reply: dict[bytes | str, Value] = {}
     for name, buckets in sorted(call.client.clients.durations.buckets.items()):

@@ -30,16 +30,12 @@ Result: TypeAlias = Callable[[], Combination]  # computes the combination; each 
 
 
 def count(result: Combination, limit: int) -> int:
-    """Returns the number of members in the result of a set operation. It stops counting at `limit`, unless that is 0. It may
-    pause for other clients.
-    """
+    """Counts the members of a result, up to `limit` unless that is 0. It may pause."""
     return sum(islice((1 for _, score in paced(result.candidates) if score is not None), limit or None))
 
 
 def as_set(view: View, result: Result) -> Value:
-    """Returns the members of a set operation's result as a set reply. A long result is not kept in memory: it is counted
-    first, and computed again while it is sent. It may pause for other clients.
-    """
+    """Returns a result as a set reply. A long one is not kept in memory, but counted, and computed again while it is sent."""
     found = (name for name, score in paced(result().candidates) if score is not None)
     first = []
     first_bytes = 0
@@ -56,17 +52,13 @@ def as_set(view: View, result: Result) -> Value:
 
 
 def by_score(result: Result) -> list[ScoredMember]:
-    """Returns the members of a set operation's result with their scores, sorted by score in memory. It may pause for other
-    clients. Raises OverLimit if the result is too large for a reply.
-    """
+    """Returns the members of a result, sorted by score in memory. It may pause, and raises OverLimit if they are too many."""
     text = f"the result has more than {REPLY_BYTES_MAX} bytes; store it under a key, and read that"
     return list(paced(sorted_in_runs(_members(result(), REPLY_BYTES_MAX, lambda: OverLimit(text)))))
 
 
 def store(view: View, target: bytes, role: str, sources: Sequence[bytes], result: Result) -> int:
-    """Replaces the value of `target` by the result of a set operation on the keys `sources`, and returns the number of its
-    members. `role` is the content type of the new members, which decides between a set and a sorted set.
-    """
+    """Replaces `target` by a result, and returns the number of its members. `role` is their content type."""
     whole = view.at_length(result)
     size = place_large(view, target, sources, whole.size, partial(content_of_result, role, whole))
     if size is not None:

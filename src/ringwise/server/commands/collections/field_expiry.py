@@ -28,9 +28,7 @@ _OF_ALL_FIELDS = {b"FNX": NX, b"FXX": XX}
 
 
 class _Time(NamedTuple):
-    """The expiry that a command gives, in milliseconds: an absolute time, or a time to live. A time to live counts from when
-    the step runs, and not from the arrival of the command.
-    """
+    """An absolute expiry, or a time to live that counts from when the step runs."""
 
     ms: int
     is_relative: bool = False
@@ -63,9 +61,7 @@ def _only_fields(_view: View, key: bytes, word: bytes, count: bytes, *names: byt
 
 
 class _Line:
-    """Parses arguments that mix options with one block `FIELDS count …`, which may stand anywhere among them. The block has
-    `width` words for each field.
-    """
+    """Parses options with one block `FIELDS count …` anywhere among them, which has `width` words for each field."""
 
     def __init__(self, words: Sequence[bytes], width: int, bad_count: str, cut_short: str) -> None:
         self.fields: Sequence[bytes] = ()
@@ -76,9 +72,7 @@ class _Line:
         self._cut_short = cut_short
 
     def options(self, *known: bytes) -> Iterator[bytes]:
-        """Yields each option in upper case, and stores the FIELDS block in `fields` on the way. Raises CommandError for an
-        option that is not in `known`, or if the block is missing or malformed.
-        """
+        """Yields each of the `known` options in upper case, and stores the block in `fields`. Raises CommandError."""
         while (word := self.take()) is not None:
             if word.upper() == b"FIELDS":
                 self._take_fields()
@@ -118,9 +112,7 @@ def _for_expire(view: View, key: Key, text: bytes, *words: bytes, unit: Unit = E
 
 
 def _with_options(view: View, words: Sequence[bytes], sets: bool) -> tuple[_Time | None, int, Sequence[bytes]]:
-    """Parses the arguments of HSETEX (if `sets`) or HGETEX behind the key. Returns the expiry (None if none is given), the
-    condition NX or XX (0 if none is given), and the words of the FIELDS block.
-    """
+    """Parses the words of HSETEX or HGETEX into the expiry or None, the condition or 0, and the FIELDS block."""
     line = _Line(words, 1 + sets, "ERR invalid number of fields", wrong_arity(view.name))
     timeless, meaning = (b"KEEPTTL", _Time(KEEP)) if sets else (b"PERSIST", _NEVER)
     time = None
@@ -171,9 +163,7 @@ def _for_ttl(view: View, key: Key, *words: bytes, unit: Unit = EX) -> tuple[obje
 
 @read(prepare=_for_ttl)
 def httl(view: View, key: bytes, unit: Unit, *names: Member) -> Value:
-    """Answers HTTL and its variants with each field's remaining time or absolute expiry, rounded up to the unit. A field
-    without an expiry gives NO_EXPIRY, and a missing field NO_FIELD.
-    """
+    """Returns each field's remaining time or absolute expiry, rounded up to the unit."""
     record = view.read(key)
     (unit_ms, is_relative) = unit
     if not versions.allows_type(HASH.entry, record, view.wall_ms):
@@ -190,9 +180,7 @@ def httl(view: View, key: bytes, unit: Unit, *names: Member) -> Value:
 
 
 def _values(view: View, key: bytes, names: Iterable[bytes]) -> list[bytes | None]:
-    """Returns the values of the named fields of a hash, with None for a missing field. Raises an error if they are too long
-    for a reply, so that the command is refused before it changes anything.
-    """
+    """Returns the values of fields. It refuses those that are too long for a reply before the command changes anything."""
     values = list(map(view.fields(key).get, names))
     check_reply_size(sum(len(each) for each in values if each))
     return values

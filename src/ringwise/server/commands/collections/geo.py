@@ -40,9 +40,7 @@ class _AddOptions(Options):
 
 
 def _placed(view: View, key: Key, options: _AddOptions, *rest: Data) -> tuple[bytes, int, int, list[bytes]]:
-    """Parses the arguments of GEOADD, where `rest` has a longitude, a latitude and a member for each place. Returns the key,
-    the size limit of the sorted set, the conditions, and a flat list of members and their encoded scores.
-    """
+    """Parses GEOADD into the key, the size limit, the conditions, and a flat list of members and their encoded scores."""
     has_nx_and_xx = options.conditions & NX and options.conditions & XX
     if not rest or len(rest) % 3 or has_nx_and_xx:
         raise CommandError(SYNTAX)
@@ -177,7 +175,6 @@ def _with_target(view: View, target: Key, key: Key, options: _SearchStoreOptions
 
 
 def _circle(view: View, radius: bytes, unit: bytes) -> tuple[Area, float]:
-    """Parses a radius and its unit. Returns the circular area, and the number of metres in that unit."""
     if (reach := score_in(radius, "ERR need numeric radius")) < 0:
         raise CommandError("ERR radius cannot be negative")
     unit_m = _metres_in(view, unit)
@@ -185,7 +182,6 @@ def _circle(view: View, radius: bytes, unit: bytes) -> tuple[Area, float]:
 
 
 def _box(view: View, width: bytes, height: bytes, unit: bytes) -> tuple[Area, float]:
-    """Parses a width, a height and their unit. Returns the rectangular area, and the number of metres in that unit."""
     east = score_in(width, "ERR need numeric width") / 2
     north = score_in(height, "ERR need numeric height") / 2
     if min(east, north) < 0:
@@ -228,9 +224,7 @@ def _matches(view: View, key: bytes, search: _Search) -> list[_Match]:
 
 
 def _within(scores: Scores, search: _Search) -> Iterator[_Match]:
-    """Yields the members in the area of a geo search, unsorted. Raises CommandError if the centre is a member that does not
-    exist.
-    """
+    """Yields the members in the area, unsorted. Raises CommandError if the centre is a member that does not exist."""
     centre = search.centre
     area = search.area
     options = search.options

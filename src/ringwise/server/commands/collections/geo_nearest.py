@@ -20,9 +20,7 @@ _SQUARES_AT_ONCE = 32  # between two pauses
 
 
 def nearest(all_: Ranked, centre: Place, area: Area, count: int) -> Iterator[tuple[float, float, bytes]]:
-    """Yields members in the area, each as its distance in metres, its score and its name. They include the `count` members
-    nearest to the centre, but are not sorted, and there may be more. It may pause for other clients.
-    """
+    """Yields the distance in metres, the score and the name of at least the `count` nearest members, unsorted. It may pause."""
     rank_at = cache(lambda score: rank_of(all_, (float(score), b"")))
     squares = sorted((centre.least_distance_m(each), each.start, each.stop) for each in area.score_ranges(centre))
     shortest: list[float] = []  # a heap of the `count` shortest distances so far, negated

@@ -24,9 +24,7 @@ class Place(NamedTuple):
 
     @staticmethod
     def of(score: float) -> Place:
-        """Returns the place that a score encodes, which is the middle of its grid cell. Every float gives some place, because
-        ZADD may have written any score.
-        """
+        """Returns the middle of the score's cell. Every float gives some place, because ZADD may have written any score."""
         bits = f"{int(score) % 2**64 if isfinite(score) else 0:064b}"
         return Place(_middle(int(bits[::2], 2), LONGITUDE_MAX), _middle(int(bits[1::2], 2), LATITUDE_MAX))
 
@@ -66,9 +64,7 @@ class Area(NamedTuple):
     is_box: bool
 
     def distance_within(self, centre: Place, place: Place) -> float | None:
-        """Returns the distance in metres from the centre to a place, or None if the place is outside the area around that
-        centre.
-        """
+        """Returns the distance in metres from the centre to a place, or None if the place is outside the area."""
         if not self.is_box:
             return distance_m if (distance_m := centre.distance_m(place)) <= self.east_m else None
         corner = Place(centre.longitude, place.latitude)
@@ -92,9 +88,7 @@ class Area(NamedTuple):
         return [range(square * 4**shift, (square + 1) * 4**shift) for square in sorted(squares)]
 
     def _columns(self, longitude: float, farthest_latitude: float) -> list[range]:
-        """Returns the grid columns that the area covers around a longitude: one range, or two if it crosses the date line.
-        The width is taken at `farthest_latitude`, because the area spans most degrees where it is farthest from the equator.
-        """
+        """Returns the columns that the area covers: one range, or two at the date line. It is widest at `farthest_latitude`."""
         half_chord = sin(min(self.east_m / EARTH_RADIUS_M, pi) / 2) / cos(radians(farthest_latitude))
         reach = degrees(2 * asin(min(half_chord, 1.0)))
         spans = (_cells(longitude + turn - reach, longitude + turn + reach, LONGITUDE_MAX) for turn in (-360, 0, 360))
@@ -102,9 +96,7 @@ class Area(NamedTuple):
 
 
 def _cell(angle: float, limit: float) -> int:
-    """Returns the index of the grid column or row that holds an angle between -`limit` and `limit`. The limit itself falls
-    into one extra cell behind the grid.
-    """
+    """Returns the column or row of an angle between -`limit` and `limit`. The limit itself falls into an extra cell."""
     return int((angle + limit) / (2 * limit) * _CELLS)
 
 
@@ -120,7 +112,5 @@ def _middle(cell: int, limit: float) -> float:
 
 
 def _interleaved(column: int, row: int) -> int:
-    """Returns the score of a grid cell, which interleaves the bits of its column and its row. Reading binary digits in base 4
-    puts a zero bit before each.
-    """
+    """Returns the score of a cell. Reading binary digits in base 4 puts a zero bit before each."""
     return 2 * int(f"{column:b}", 4) + int(f"{row:b}", 4)

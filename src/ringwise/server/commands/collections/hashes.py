@@ -75,9 +75,7 @@ def hmget(view: View, key: Key, *names: Member) -> Value:
 
 @read
 def hgetall(view: View, key: Key) -> Value:
-    """Returns all fields of a hash with their values. They are sorted by name, or in the order of HSCAN if the hash is too
-    large to sort. HKEYS and HVALS use that order, too.
-    """
+    """Sorts the fields by name, or as HSCAN does if the hash is too large. HKEYS and HVALS use that order, too."""
     if type(fields := view.fields(key)) is not LazyMapping or (size := size_of(view.read(key))) <= PIECE_BYTES:
         return dict[bytes | str, Value](sorted(fields.items()))
     header = b"%%%d\r\n" % len(fields) if view.protocol == 3 else b"*%d\r\n" % (2 * len(fields))

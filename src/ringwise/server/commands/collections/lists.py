@@ -140,9 +140,8 @@ def linsert(
 def _remove(
     view: View, key: bytes, left: bool, most: int, stretch: lists.Stretch | None, *equal: bytes, total: int = 0
 ) -> int:
-    """Removes elements from a stretch of a list, in steps of at most CHANGED_AT_ONCE, until the stretch ends or `most` are
-    removed in all. It works from the head if `left` is set, and removes only elements like `equal`, if that is given. Returns
-    the number removed, including the `total` that the caller had removed before.
+    """Removes up to `most` elements of a stretch in several steps, or only those like `equal`, and returns their number. Both
+    numbers include the `total` that the caller has removed.
     """
     while stretch is not None and total < most:
         at_once = min(CHANGED_AT_ONCE, most - total)

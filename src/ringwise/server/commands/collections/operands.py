@@ -28,12 +28,7 @@ _SCORES = msgpack.Decoder(dict[bytes, float])
 
 
 def operands_of(view: View, how: Combine, decoder: Decoder[Operand], keys: Sequence[bytes]) -> list[Operand]:
-    """Returns the sets or sorted sets under these keys, as operands of the operation `how`. The caller must have called
-    `view.fetch_outlines` for the keys.
-
-    A large operand that this node lacks is fetched. If the operation only looks up the members of a far smaller operand in
-    it, only those are fetched. Raises WrongType if a key has another type.
-    """
+    """Returns the operands under keys whose outlines the caller has fetched. Raises WrongType if a key has another type."""
     outlines = {key: view.read(key) for key in keys}
     if not any(map(is_outline, outlines.values())):
         return view.at_length(view.each, decoder, keys)
@@ -57,9 +52,7 @@ def operands_of(view: View, how: Combine, decoder: Decoder[Operand], keys: Seque
 
 @query
 def scores_of(view: View, key: bytes, is_set: bytes, names: bytes) -> Encoded:
-    """Looks up members in a set or sorted set, at an owner of the key, and returns the scores of those that exist. `names`
-    and the result are in MessagePack. Raises WrongType if the key has another type.
-    """
+    """Returns the scores of those of the named members that exist. `names` and the result are in MessagePack."""
     operand = view.decode(set_in if int(is_set) else any_set_in, view.read(key))
     found = ((name, operand.score(name)) for name in paced(_NAMES.decode(names)))
     return Encoded(msgpack.encode({name: score for name, score in found if score is not None}))

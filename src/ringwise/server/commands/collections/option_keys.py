@@ -11,9 +11,7 @@ _WITH_ANY_WORD = (b"BY", b"GET", b"STORE", b"STOREDIST")  # other options take o
 
 
 def source_and_target(line: Request) -> list[bytes]:
-    """Returns the keys of a SORT or GEORADIUS line: the source key, and the target of the last STORE or STOREDIST if there is
-    one.
-    """
+    """Returns the source key, and the target of the last STORE or STOREDIST if there is one."""
     targets = [word for option, word in _options(line) if option.startswith(b"STORE")]
     return line[1:2] + targets[-1:]
 

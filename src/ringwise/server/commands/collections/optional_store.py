@@ -19,9 +19,7 @@ class LastOf(OneOf):
 
 @dataclass(eq=False, kw_only=True)
 class OptionalStore(PlanFunction):
-    """The handler of a command that may have a STORE option. Without STORE it runs as a read, so a large collection stays at
-    its owners (V4).
-    """
+    """A command that runs as a read unless it has a STORE option, so that a large collection stays at its owners (V4)."""
 
     as_read: Function
 

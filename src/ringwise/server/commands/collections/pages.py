@@ -49,9 +49,7 @@ def checked_pattern(pattern: bytes) -> bytes:
 
 
 def matcher_of(pattern: bytes) -> Matches | None:
-    """Returns a function that tests names against a glob pattern, or None if the pattern matches every name. Raises OverLimit
-    if the pattern is too long.
-    """
+    """Returns a test for a glob pattern, or None if it matches every name. Raises OverLimit if the pattern is too long."""
     return None if pattern == EVERY_KEY else matcher(checked_pattern(pattern))
 
 
@@ -88,10 +86,8 @@ def page_reply(
     parts: Callable[[bytes], Sequence[Value]],
     if_compact: Callable[[], list[bytes] | None],
 ) -> Value:
-    """Returns the reply to SSCAN, HSCAN or ZSCAN: the next cursor, and the elements of the page.
-
-    `parts` returns the elements for one name, such as a field and its value. `if_compact` returns all names in order if they
-    are few enough for a single page, and otherwise None.
+    """Returns the next cursor, and the elements of the page. `parts` returns the elements for one name, such as a field and its
+    value. `if_compact` returns all names in order if they are few enough for a single page, and otherwise None.
     """
     if not names:
         return [b"0", []]
@@ -107,9 +103,7 @@ def page_reply(
 
 
 def page_of(names: Collection[bytes], cursor: int, count: int, matches: Matches | None) -> tuple[bytes, list[bytes]]:
-    """Takes about `count` names from a cursor on, in the order of their hashes. Returns the next cursor (b"0" at the end),
-    and those of the names that `matches` accepts.
-    """
+    """Takes about `count` names from a cursor on, and returns the next cursor (b"0" at the end), and those that match."""
     page: list[bytes] = []
     last = following = absent = 0
     may_be_absent = has_absent_names(names)

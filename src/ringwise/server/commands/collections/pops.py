@@ -34,8 +34,6 @@ _CountedKeys: TypeAlias = Annotated[list[bytes], Counted(KEY_COUNT)]
 
 
 class Pop(NamedTuple):
-    """The parsed arguments of a pop from the first non-empty one of several lists or sorted sets."""
-
     keys: Sequence[bytes]
     kind: Kind
     first: bool  # the left end, or the lowest scores
@@ -65,9 +63,7 @@ def _of_many_until(
 
 
 def _pop(view: View, pop: Pop) -> Value:
-    """Pops from the first of the keys that has elements, and returns a reply with that key and the elements. The reply is
-    null if all are empty.
-    """
+    """Pops from the first of the keys that has elements, and returns that key with the elements, or null."""
     keys = distinct(pop.keys)
     nothing = NULL_ARRAY[view.protocol]
     if len(keys) > 1:
@@ -109,12 +105,9 @@ blocking_mpop, blocking_pop = (
 def _move(
     view: View, source: Key, target: Key, from_left: _IsLeft, to_left: _IsLeft, _timeout_ms: _Timeout = 0
 ) -> Value:
-    """Runs LMOVE: moves one element from an end of the source list to an end of the target, and returns it, or None if the
-    source is empty.
-
-    Within a step, this is atomic. Otherwise it holds the source's mutex, reads the element, pushes a copy to the target, and
-    then removes the element from the source. If that removal is refused, it takes the copy back and fails. If another command
-    has taken the element meanwhile, it takes the copy back and begins again.
+    """Moves an element, and returns it. Outside a step, it pushes a copy to the target, and then removes the element from the
+    source. If that removal is refused, it takes the copy back and fails. If another command has taken the element meanwhile, it
+    takes the copy back and begins again.
     """
     if view.is_atomic:
         return _move_at_once(view, source, target, from_left, to_left)
@@ -142,9 +135,7 @@ def _move(
 
 
 def _drop(view: View, key: bytes, position: bytes, element: bytes) -> bool | Failure:
-    """Removes the element at a position of a list, and returns whether it was still there. If the step is refused, and so has
-    changed nothing, the Failure is returned rather than raised.
-    """
+    """Removes an element, and returns whether it was still there, or the Failure if the step was refused."""
     try:
         return view.ask(key, lists.list_drop, position, element)
     except Failure as failure:

@@ -22,9 +22,8 @@ FRAMING_BYTES = 48  # of the protocol for a member and its value or score, which
 def by_chance[C: Collection[bytes]](
     view: View, decoder: Decoder[C], key: bytes, count: int | None, value_of: Callable[[C, bytes], Value] | None = None
 ) -> Value:
-    """Returns the reply to SRANDMEMBER, HRANDFIELD or ZRANDMEMBER: `count` random members of a collection, each with its
-    value if `value_of` is given. Without a count, the reply is a single member rather than a list. A negative count allows
-    repeats. Raises OverLimit if the reply would be too large.
+    """Returns `count` random members, with their values if `value_of` is given, or one member without a count. A negative count
+    allows repeats. Raises OverLimit if the reply would be too large.
     """
     if count is not None and count < -RANDOM_MAX:
         raise OverLimit(f"value is out of range: at most {RANDOM_MAX} at once")

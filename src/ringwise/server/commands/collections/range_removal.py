@@ -43,9 +43,7 @@ class RangeRemoval(StepFunction):
 
 
 def _may_be_large(call: Call) -> bool:
-    """Returns whether the sorted set of a call may be too large to remove a range from it in one step. It may be if this node
-    has no copy at hand, or a large one. Only then does the command run as a plan, which makes later commands on the key wait.
-    """
+    """Returns whether this node has no copy of the set at hand, or a large one. Only then is the command worth a plan."""
     node = call.node
     key = call.arguments[1]
     if not can_be(call, key):

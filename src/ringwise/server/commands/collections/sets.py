@@ -119,9 +119,7 @@ def has_member(view: View, key: bytes, member: bytes) -> Encoded:
 
 @plan(reads=True, moves=True)
 def smove(view: View, source: Key, target: Key, member: bytes) -> Value:
-    """Moves a member from one set to another, and returns 1, or 0 if the source lacks it. Outside a step, the removal and the
-    addition are separate, so the member is in neither set in between.
-    """
+    """Outside a step, the removal and the addition are separate, so the member is in neither set in between."""
     view.fetch_outlines((source, target))
     if view.members(source):
         view.members(target)  # raises WrongType

@@ -53,9 +53,7 @@ class _Pattern(NamedTuple):
         return self.prefix + element + self.suffix
 
     def value_of(self, view: View, element: bytes) -> bytes | None:
-        """Returns the string or hash field that the pattern names for an element, or the element itself for the pattern `#`.
-        Returns None if the key is absent or has another type. The key must have been fetched.
-        """
+        """Returns the fetched string or field that the pattern names, or None. The pattern `#` gives the element itself."""
         if not self.star:
             return element if self.prefix == b"#" else None
         record = view.read(self.key_of(element))
@@ -85,9 +83,7 @@ class _SortOptions(Options):
         return not all(pattern.star for pattern in self.by)
 
     def positions(self, size: int) -> range:
-        """Returns the indexes of the elements that LIMIT selects, in the order of the result (ASC or DESC). They refer to
-        `size` elements in ascending order.
-        """
+        """Returns the indexes that LIMIT selects among `size` ascending elements, in the order of the result."""
         offset, count = self.limit
         rest = range(size)[:: -1 if self.descends else 1][max(offset, 0) :]
         return rest if count < 0 else rest[:count]
@@ -100,9 +96,7 @@ def _parsed(view: View, key: Key, options: _SortOptions) -> tuple[bytes, _SortOp
 
 
 def _elements(view: View, key: bytes, options: _SortOptions) -> list[bytes]:
-    """Returns the elements of the list, set or sorted set that SORT works on, all of them if they have yet to be sorted. If
-    BY turns sorting off, it returns only those that LIMIT selects, in their final order. A set is then ordered by bytes.
-    """
+    """Returns the elements to sort. If BY turns sorting off, it returns only those that LIMIT selects, in their final order."""
     shown = view.visible(key)
     room = Room(ADVICE)
     elements = []
@@ -116,9 +110,7 @@ def _elements(view: View, key: bytes, options: _SortOptions) -> list[bytes]:
 
 
 def _in_order(view: View, key: bytes, role: str, options: _SortOptions) -> Iterable[bytes]:
-    """Returns the elements of a list or a sorted set in their stored order. If BY turns sorting off, it returns only those
-    that LIMIT selects. Raises WrongType for a key of another type.
-    """
+    """Returns the needed elements of a list or a sorted set in their stored order. Raises WrongType for another type."""
     if role == SORTED.entry:
         members = ranked(view.scores(key))
         first, end = _span(len(members), options)
@@ -134,9 +126,7 @@ def _span(size: int, options: _SortOptions) -> tuple[int, int]:
 
 
 def _sorted(elements: list[bytes], weights: Values, options: _SortOptions) -> list[bytes]:
-    """Sorts elements by their weights, and returns those that LIMIT selects, in the order of the result. Elements with equal
-    weights are ordered by their bytes.
-    """
+    """Sorts elements by their weights and then by their bytes, and returns those that LIMIT selects."""
     order = _by_bytes if options.alpha or options.keeps_order else _by_number
     pairs = list(paced(sorted_in_runs(zip(map(order, weights), paced(elements), strict=True))))
     return [pairs[at][1] for at in paced(options.positions(len(pairs)))]
@@ -152,9 +142,7 @@ def _by_number(weight: bytes | None) -> float:
 
 
 def _values(view: View, elements: list[bytes], patterns: Sequence[_Pattern]) -> Values:
-    """Fetches the keys that the patterns name, and returns a flat list with the value of each pattern for each element.
-    Without patterns, it returns the elements themselves.
-    """
+    """Returns the value of each pattern for each element in a flat list, or the elements themselves without patterns."""
     if not patterns:
         return elements
     fetch = view.fetch if any(pattern.field for pattern in patterns) else view.fetch_outlines

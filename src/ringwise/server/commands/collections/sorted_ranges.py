@@ -56,9 +56,7 @@ def zrange(view: View, key: Key, start: bytes, stop: bytes, options: _RangeOptio
 def zrange_by(
     view: View, key: Key, start: bytes, stop: bytes, options: _OlderOptions, *, by: bytes, reverse: bool = False
 ) -> Value:
-    """Answers the older range commands of sorted sets, such as ZRANGEBYSCORE and ZREVRANGE. Their names give the kind of
-    range (`by`) and the direction, which ZRANGE takes as options.
-    """
+    """Answers the older commands, such as ZRANGEBYSCORE, whose names give what ZRANGE takes as options."""
     return _in_range(view, key, Range(by, start, stop, reverse, *options.limit), options.withscores)
 
 
@@ -83,9 +81,7 @@ def _range_of(view: View, key: bytes, range_: Range) -> Combination:
 
 @query
 def short_range(view: View, key: Key, range_: bytes) -> Encoded:
-    """Returns the members in a range of a sorted set with their scores, in MessagePack. It runs at an owner of the key. The
-    result is nil if the members are too many for the arguments of one step.
-    """
+    """Returns the members of a range with their scores in MessagePack, or nil if they are too many for one step."""
     members = []
     size = 0
     for member, score in paced(_range_of(view, key, msgpack.decode(range_, type=Range)).candidates):
@@ -106,9 +102,7 @@ def _in_range(view: View, key: bytes, range_: Range, scores: bool) -> Value:
 
 
 def _checked(range_: Range, scores: bool = False) -> Range:
-    """Checks a range and its options, and returns it with the lower bound first. With REV, a command line has the bounds of a
-    score or lex range the other way round. Raises an error if the range is invalid, or does not allow LIMIT or WITHSCORES.
-    """
+    """Checks a range and its options, and returns it with the lower bound first, which REV gives last."""
     if range_.count != -1 and range_.by == RANK:
         raise CommandError(f"{SYNTAX}, LIMIT is only supported in combination with either BYSCORE or BYLEX")
     if scores and range_.by == LEX:

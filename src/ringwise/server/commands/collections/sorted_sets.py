@@ -41,9 +41,7 @@ class _AddOptions(Options):
 
 
 def _scored(view: View, key: Key, options: _AddOptions, *rest: Data) -> tuple[bytes, int | None, int, list[bytes]]:
-    """Parses the arguments of ZADD, where `rest` has scores and members in turn. Returns the key, the size limit of the
-    sorted set, the conditions, and a flat list of members and their encoded scores. The limit is None with INCR.
-    """
+    """Parses ZADD into the key, the size limit (None with INCR), the conditions, and members and encoded scores in turn."""
     conditions = options.conditions
     increments = options.incr
     if len(rest) % 2 or not rest:
@@ -156,7 +154,6 @@ class WithScores(Options):
 
 
 def in_order(view: View, members: Ranked, *, scores: bool) -> Value:
-    """Returns a reply that lists members of a sorted set in the given order, each with its score if `scores` is set."""
     if not scores:
         return [member for _, member in members]
     count = len(members) if view.protocol == 3 else 2 * len(members)

@@ -35,18 +35,13 @@ _UNBLOCKED = error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
 
 
 def answer_member(clients: Clients, wanted: Connections) -> tuple[int, str]:
-    """Lists, kills or unblocks connections of this node on behalf of a client of another member. Returns how many were
-    concerned, and their lines for CLIENT LIST. If this node has an admin password, the connections of admins are left out
-    unless that client has logged in as an admin (P3).
-    """
+    """Does as `_act` for a client of another member, which reaches the connections of admins only if it is one (P3)."""
     is_admin = wanted.for_admin or clients.is_admin_password is None
     return _act(wanted, [each for each in clients.sessions.values() if is_admin or not each.may_be_admin])
 
 
 def _act(wanted: Connections, visible: Iterable[Client], own: Client | None = None) -> tuple[int, str]:
-    """Lists, kills or unblocks those visible connections that match `wanted`. Returns how many were concerned, and their
-    lines if the action is a list. `own`, the connection of the command, is closed only after its reply.
-    """
+    """Lists, kills or unblocks the matching connections, and returns their number and their lines. `own` gets its reply first."""
     ids = set(wanted.ids or ())
     matching = [each for each in visible if (wanted.ids is None or each.id in ids) and _matches(wanted, each)]
     if wanted.action == LIST:
@@ -85,9 +80,7 @@ def _matches(wanted: Connections, client: Client) -> bool:
 
 
 def _ask_others(call: Call, wanted: Connections) -> tuple[list[ClientsReply], bool]:
-    """Asks the other members to list, kill or unblock their matching connections, within the caller's rights. Returns their
-    answers, and whether any member failed to answer.
-    """
+    """Asks the other members to act within the caller's rights, and returns their answers, and whether any is missing."""
     client = call.client
     wanted = replace(wanted, for_admin=client.login.is_admin and client.clients.is_admin_password is not None)
     if (user := client.login.visible_user) is not None:
@@ -112,9 +105,7 @@ def _type(_call: Call, text: bytes) -> str:
 
 @planned
 def client_list(call: Call, _name: bytes, *options: bytes) -> Value:
-    """Answers CLIENT LIST with a line for each matching connection. By default these are all connections of this node and the
-    named ones of other members; SCOPE or ID changes that. A member that is down or silent is left out.
-    """
+    """A member that is down or silent is left out of the list."""
     scope = _usual_scope(call)
     wanted = Connections(LIST)
     if len(options) > 1 and options[-2].upper() == b"SCOPE":
@@ -137,10 +128,7 @@ def client_list(call: Call, _name: bytes, *options: bytes) -> Value:
 
 
 def _end(call: Call, wanted: Connections, scope: bytes, skips_own: bool) -> int:
-    """Kills or unblocks the matching connections, and returns their number. The other members are asked if the scope is
-    CLUSTER. Unless it is NODE, they are also asked for an ID or address that is not found here. Raises UnknownOutcome if a
-    silent member may have a match.
-    """
+    """Kills or unblocks connections, and returns their number. Raises UnknownOutcome if a silent member may have a match."""
     own = call.client
     is_one = wanted.ids is not None or bool(wanted.addresses)
     count, _ = _act(wanted, [each for each in own.visible_clients().values() if each is not own or not skips_own], own)
@@ -176,9 +164,7 @@ class _Filters(Options):
 
 @planned
 def client_kill(call: Call, _name: bytes, *words: bytes) -> Value:
-    """Runs CLIENT KILL. The old form has only an address, and answers OK or an error. The new form has filters, all of which
-    must match, and answers with the number of closed connections.
-    """
+    """The old form has only an address. The new one has filters, all of which must match, and answers with a number."""
     if len(words) == 1:
         if not _end(call, Connections(KILL, None, [_address(call, *words)]), _usual_scope(call), False):
             raise CommandError("ERR No such client")
@@ -192,9 +178,6 @@ def client_kill(call: Call, _name: bytes, *words: bytes) -> Value:
 
 @planned
 def client_unblock(call: Call, _name: bytes, client_id: bytes, *words: bytes) -> int:
-    """Runs CLIENT UNBLOCK id [TIMEOUT | ERROR], which ends the blocking command of a connection on any member. Returns 1 if
-    the connection was blocked, and otherwise 0.
-    """
     how = [word.upper() for word in words]
     if how not in ([], [b"TIMEOUT"], [b"ERROR"]):
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")

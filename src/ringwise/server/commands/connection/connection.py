@@ -63,10 +63,7 @@ def auth(call: Call, first: bytes, second: bytes | None = None) -> Value:
 
 
 def _log_in(call: Call, user: bytes, password: bytes) -> None:
-    """Checks a password, and logs the connection in as this user. Later commands of the connection wait meanwhile. Raises
-    CommandError if the password is wrong, if the node has no room for the connection, or inside MULTI if the cluster has
-    users.
-    """
+    """Checks a password, and logs the connection in, or raises CommandError. Later commands wait meanwhile."""
     client = call.client
     clients = call.client.clients
     if call.is_queued and (document := call.node.topology.document) is not None and document.users:
@@ -89,9 +86,7 @@ def _log_in(call: Call, user: bytes, password: bytes) -> None:
 
 
 def readonly(call: Call, reads_replicas: bool) -> None:
-    """Runs READONLY or READWRITE, which set whether the client reads from replicas. Every node takes reads and writes, so
-    this only decides when the client gets MOVED (connection/redirector.py).
-    """
+    """Every node takes reads and writes, so this only decides when the client gets MOVED (connection/redirector.py)."""
     call.client.profile.set_reads_replicas(reads_replicas)
     call.reply(OK)
 
@@ -170,18 +165,14 @@ def client_info(call: Call) -> None:
 
 
 def client_switch(call: Call) -> None:
-    """Accepts CLIENT NO-EVICT and CLIENT NO-TOUCH with ON or OFF, and changes nothing. Nodes never evict clients, and reads
-    do not change when a key was last used.
-    """
+    """Accepts NO-EVICT and NO-TOUCH. Nodes never evict clients, and reads do not change when a key was last used."""
     if call.arguments[2].upper() not in (b"ON", b"OFF"):
         raise CommandError(SYNTAX)
     call.reply(OK)
 
 
 def client_reply(call: Call) -> None:
-    """Runs CLIENT REPLY: ON turns the connection's replies on, OFF turns them off, and SKIP drops the next one. Only ON is
-    itself answered.
-    """
+    """Only ON is itself answered."""
     client = call.client
     how = call.arguments[2].upper()
     if how not in (b"ON", b"OFF", b"SKIP"):
@@ -203,9 +194,7 @@ def rw_consistency(call: Call) -> None:
 
 
 def rw_at(call: Call) -> None:
-    """Runs RW.AT level COMMAND …, which runs one command at the given consistency level. The connection's own level stays, so
-    callers can share the connections of a pool.
-    """
+    """Runs one command at a level. The connection's own level stays, so callers can share the connections of a pool."""
     level, inner = parts_of_at(call.client, call.table, call.arguments)
     call.table.run(call.client, inner, level, call.batch, call.index, call.order)
 

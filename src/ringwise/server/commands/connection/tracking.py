@@ -54,9 +54,7 @@ def tracking(call: Call, _name: bytes, is_on: Annotated[int, choice(ON=True, OFF
 
 
 def _refuse_in_transaction(call: Call) -> None:
-    """Raises Refused if a CLIENT subcommand on tracking is inside MULTI. It could have no effect there, because the keys of a
-    transaction are tracked before any of its commands runs.
-    """
+    """Refuses a subcommand inside MULTI, because the keys of a transaction are tracked before any of its commands runs."""
     if call.order is not call.client.order:
         raise Refused(f"CLIENT {printable(call.arguments[1].upper())} has no effect inside MULTI; send it before")
 

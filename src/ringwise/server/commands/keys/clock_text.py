@@ -17,9 +17,7 @@ from ringwise.core.data.record import Dot
 
 
 class Names:
-    """Gives readable names to the actors in the vector clocks of one key. An actor has its node's name, with a number if that
-    node has several actors.
-    """
+    """The readable names of the actors in the vector clocks of one key."""
 
     def __init__(self, topology: Topology, actors: Iterable[bytes]) -> None:
         by_node: dict[bytes, list[bytes]] = {}
@@ -33,13 +31,10 @@ class Names:
                 self._names[actor] = name if len(mine) == 1 else f"{name}.{number}"
 
     def dot(self, actor: bytes, counter: int) -> str:
-        """Returns the text for one dot, which is one write of an actor, such as "n1:2"."""
         return f"{self._names[actor]}:{counter}"
 
     def clock(self, vector: Iterable[Dot], cloud: Iterable[Dot]) -> str:
-        """Returns a vector clock as text, such as "n1:2+4 n3:1", or "" if it is empty. `cloud` has the dots beyond a gap,
-        which follow a "+".
-        """
+        """Returns a vector clock as text, such as "n1:2+4 n3:1". `cloud` has the dots beyond a gap."""
         seen = {actor: str(counter) for actor, counter in vector if actor != LINEARIZABLE_ACTOR}
         for actor, counter in cloud:
             seen[actor] = f"{seen.get(actor, '0')}+{counter}"
@@ -47,6 +42,5 @@ class Names:
 
 
 def clock_of(topology: Topology, context: Context) -> str:
-    """Returns the vector clock of a context as text, with the names of the nodes, such as "n1:2 n3:1"."""
     names = Names(topology, [actor for actor, _ in (*context.vector, *context.cloud)])
     return names.clock(context.vector, context.cloud)

@@ -70,9 +70,7 @@ def copy(view: View, source: Key, target: Key, options: _CopyOptions) -> Value:
 
 @plan(reads=True, copies=True, moves=True)
 def rename(view: View, source: Key, target: Key, *, replaces: bool = True) -> Value:
-    """Runs RENAME, or RENAMENX if `replaces` is False. Raises CommandError if the source does not exist. Outside a step, the
-    target is written before the source is deleted, so both keys exist in between.
-    """
+    """Outside a step, the target is written before the source is deleted, so both keys exist in between."""
     view.exclude(source, lasts=True)
     view.fetch([source])
     is_moved = source != target and _move(view, source, target, None, replaces)
@@ -86,10 +84,7 @@ rename_new = replace(rename.variant(replaces=False), target_conditional_if=alway
 
 @plan(reads=True, apart_if=always)
 def move(view: View, key: Key, bucket: Annotated[Node, numbered_bucket]) -> Value:
-    """Runs MOVE, which moves a key to another bucket. Returns 1, or 0 if the key is absent or the other bucket already has
-    it. The key is written there before it is deleted here, so both buckets have it in between. It is therefore refused
-    unless availability was chosen (R23).
-    """
+    """Both buckets have the key in between, so MOVE is refused unless availability was chosen (R23)."""
     if not _is_elsewhere(view, bucket):
         raise CommandError(_SAME)
     if isinstance(view, PlanView) and not view.bucket.prefers_availability(view.call.level):
@@ -100,9 +95,7 @@ def move(view: View, key: Key, bucket: Annotated[Node, numbered_bucket]) -> Valu
 
 
 def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool) -> bool:
-    """Copies the fetched source to the target, and then removes the source. Returns False, and changes nothing, if the source
-    is absent, or if the target exists and `replaces` is False.
-    """
+    """Copies the fetched source, and then removes it. Returns False if the source is absent, or the target must stay."""
     record = view.read(source)
     to = bucket or view.node
     if (shown := view.visible(source)) is None:
@@ -132,10 +125,7 @@ def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replace
 def _place_large(
     view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool, *, moves: bool = False
 ) -> int | None:
-    """Copies a large collection to the target in chunks, and returns the number of versions copied, or 0 if the target was
-    not written. Returns None if the source is absent, a string, or small enough for the caller to copy in one step. Raises
-    CopyTooLarge if neither way can copy it.
-    """
+    """Does as `place_large` for a collection. Raises CopyTooLarge if neither way can copy it."""
     if (shown := view.visible(source)) is None or versions.is_plain(shown):
         return None
     record = view.read(source)
@@ -159,9 +149,7 @@ def _place_large(
 
 
 def _place(view: View, record: bytes, target: bytes, bucket: Node | None, replaces: bool) -> bool:
-    """Writes the value of a record to the target key in one step, and returns whether it was written. It is not written if
-    the record has no live value, or if the target exists and `replaces` is False.
-    """
+    """Writes the live value of a record to the target in one step, and returns whether it was written."""
     if (version := versions.visible_version(record, view.wall_ms)) is None:
         return False
     flags = version.flags

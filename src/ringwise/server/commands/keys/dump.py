@@ -57,10 +57,8 @@ def rw_dump(view: View, key: Key, cursor: Cursor = None) -> Value:
 
 @planned
 def rw_dumpcopy(call: Call, key: Key, cursor: Cursor = None) -> Value:
-    """Answers RW.DUMPCOPY with a key's context and versions, in the format of RW.DUMP. Unlike RW.DUMP, it takes a
-    linearizable key as the answering owners have it, without the agreement of a majority (V10).
-
-    Without a cursor, the reply has all members of a collection if they fit, because no other command could read them.
+    """Does as RW.DUMP, but takes a linearizable key as the answering owners have it, without their agreement (V10). Without a
+    cursor, the reply has all members of a collection if they fit, because no other command could read them.
     """
     node = call.node
 
@@ -98,10 +96,7 @@ def rw_xload(view: View, key: Key, *values: bytes) -> Value:
 def dumped(
     key: bytes, record: bytes, bucket: Bucket, wall_ms: int, cursor: bytes | None, whole_bytes_max: int
 ) -> list[Value]:
-    """Returns the reply of RW.DUMP for a record: its context token, its visible version, and its other siblings. `cursor`
-    selects a page of a collection. Without a cursor, a large collection has its members only if its size is within
-    `whole_bytes_max`.
-    """
+    """Returns the reply of RW.DUMP. Without a cursor, a large collection has its members only within `whole_bytes_max`."""
     reply: list[Value] = [versions.context_of(record).token(bucket.context_key(key))]
     visible = versions.visible_version(record, wall_ms)
     if visible is not None:

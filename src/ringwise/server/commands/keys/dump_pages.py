@@ -32,9 +32,7 @@ class Page(NamedTuple):
 
 
 def page_at(kind: str, record: bytes, wall_ms: int, cursor: bytes, *, whole: bool) -> Page:
-    """Returns the page of a collection that begins at the cursor. `kind` is the type that the record shows, such as "hash".
-    With `whole`, the page has all remaining members. Raises CommandError if the cursor is invalid.
-    """
+    """Returns the page at a cursor, or with `whole` all remaining members. `kind` is a type such as "hash"."""
     if not cursor.startswith(FIRST):
         raise CommandError("ERR invalid cursor")
     members: list[bytes] = []
@@ -57,9 +55,7 @@ def page_at(kind: str, record: bytes, wall_ms: int, cursor: bytes, *, whole: boo
 
 
 def members_from(kind: str, record: bytes, wall_ms: int, place: bytes) -> Iterator[tuple[bytes, Sequence[bytes], int]]:
-    """Yields the members of a collection, starting at `place`, which is the hash of a name or a position in a list or stream.
-    Each comes as its own place, its words in a reply, and its expiry in milliseconds (0 for none).
-    """
+    """Yields the members from `place` on, each as its place, its words in a reply, and its expiry in milliseconds or 0."""
     start = int.from_bytes(place[:8])
     if kind == "set":
         for hashed, name in by_hash(versions.members(record, wall_ms) or (), start, MEMBERS_MAX):
@@ -80,9 +76,7 @@ def members_from(kind: str, record: bytes, wall_ms: int, place: bytes) -> Iterat
 
 
 def _with_groups(stream: Stream, values: list[bytes], *, is_last: bool) -> list[bytes]:
-    """Returns a page of a stream's rows, preceded by the consumer groups that its consumers and pending entries belong to.
-    The last page also ends with the stream's head. Groups and head have the form of RW.XDUMP.
-    """
+    """Puts the groups that a page's rows belong to before them, and the stream's head behind the last page, as RW.XDUMP does."""
     groups = map(stream.group_of, filter(None, map(stream.row, rows.groups_of(values))))
     return [
         *(copied_group(stream, each) for each in groups),

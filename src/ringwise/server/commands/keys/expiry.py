@@ -80,9 +80,7 @@ def getex(view: View, key: Key, options: _GetOptions) -> Value:
 
 @read
 def ttl(view: View, key: Key, *, unit: Unit) -> Value:
-    """Answers TTL, PTTL, EXPIRETIME or PEXPIRETIME with a key's remaining time or absolute expiry, rounded to the nearest
-    unit. A missing key gives -2, and a key without an expiry -1.
-    """
+    """Returns the key's remaining time or absolute expiry, rounded to the nearest unit."""
     live = view.visible(key)
     (unit_ms, is_relative) = unit
     if live is None or not live.expiry_ms:

@@ -87,9 +87,7 @@ def explanation_reply(
 
 
 def value_reply(explanation: Explanation, topology: Topology, wall_ms: int) -> Value:
-    """Returns the version that a client reads if all these copies answer, or None if the key is absent. Its field `kind` is
-    the reply of TYPE, or "hyperloglog", or "large collection" if the value is only a summary.
-    """
+    """Returns the version that a client reads if all these copies answer, with its `kind`, or None if the key is absent."""
     merged = _merged(_records_of(explanation))
     live = versions.visible_version(merged, wall_ms)
     if live is None:
@@ -116,9 +114,7 @@ def _records_of(explanation: Explanation) -> list[bytes]:
 
 
 def _in_order(siblings: list[Sibling]) -> list[Sibling]:
-    """Sorts the versions of a record for display: the newest first, and behind them the elements of a list or the rows of a
-    stream, in their own order.
-    """
+    """Sorts versions for display: the newest first, and then the elements of a list or a stream in their own order."""
     by_age = sorted(siblings, key=lambda each: (each.stamp, each.actor), reverse=True)
     return sorted(
         by_age, key=lambda each: position_of(each) if each.content_type in (LIST.entry, STREAM.entry) else b""
@@ -126,9 +122,7 @@ def _in_order(siblings: list[Sibling]) -> list[Sibling]:
 
 
 def _merged(copies: Sequence[bytes]) -> bytes:
-    """Merges the owners' copies of a key into one record, for display. Copies of a large collection are only summaries, which
-    cannot be merged. The result then has the versions of those copies that no other copy covers.
-    """
+    """Merges copies for display. Summaries cannot be merged, so the result has the versions of those that no other covers."""
     if Summary not in map(type, copies):
         return reduce(versions.merge, copies, b"")
     newest: list[bytes] = []
@@ -209,9 +203,7 @@ def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> dict[bytes | str, 
 
 
 def _reads_by_level(explanation: Explanation, topology: Topology, wall_ms: int) -> Value:
-    """Returns, for each consistency level, the values that a GET of the explained key could return. If the cluster has
-    several data centres, the local levels are included, as a client of this node would get them.
-    """
+    """Returns, for each level, the values that a GET of the key could return to a client of this node."""
     answered = {copy.owner: copy.record for copy in explanation.copies if copy.state == ANSWERED}
     reads: dict[bytes | str, Value] = {}
     number = topology.owner_set[explanation.slot]
@@ -230,19 +222,14 @@ def _reads_by_level(explanation: Explanation, topology: Topology, wall_ms: int) 
 
 
 def _of_fallbacks(explanation: Explanation, topology: Topology, datacenter: str | None) -> list[bytes]:
-    """Returns the record that each fallback node would contribute to a read, or b"" if it has no whole copy (R2). Only nodes
-    in `datacenter` count, unless that is None.
-    """
+    """Returns what each fallback node in `datacenter`, or anywhere for None, would contribute to a read (R2)."""
     copies = {copy.owner: b"" if versions.is_partial(copy.record) else copy.record for copy in explanation.fallbacks}
     copies |= dict.fromkeys(explanation.without_copy, b"")
     return [record for node, record in copies.items() if datacenter in (None, topology.datacenter_of.get(node))]
 
 
 def _reads(owned: list[bytes], fallbacks: list[bytes], need: int, wall_ms: int) -> Value:
-    """Returns the distinct values that a GET could return, depending on which `need` nodes answer first. `owned` has the
-    records of the owners, and `fallbacks` those of the fallback nodes, which only fill in for missing owners. The list is
-    empty if too few nodes answer.
-    """
+    """Returns the values that a GET could return, by which `need` nodes answer first. Fallbacks only fill in for owners."""
     answers: dict[bytes | None, None] = {}
     counted = [] if any(map(is_linearizable, owned)) else [record for record in fallbacks if record or owned]
     for more in combinations(counted, max(0, need - len(owned))):

@@ -55,9 +55,7 @@ class _UsageOptions(Options):
 
 @read
 def memory_usage(view: View, _name: bytes, key: Key, options: _UsageOptions) -> Value:
-    """Answers MEMORY USAGE with an estimate of the bytes that the key and its record take in the memory of one owner, or with
-    null if the key is absent.
-    """
+    """Estimates the bytes that the key and its record take in the memory of one owner."""
     if options.samples < 0:
         raise CommandError(SYNTAX)
     record = view.read(key)

@@ -88,11 +88,9 @@ def keys(call: Call, pattern: bytes) -> Value:
 
 
 def dbsize(call: Call) -> Value:
-    """Returns the number of keys in the selected bucket, in the whole cluster.
-
-    For a large bucket this is the owners' count, which includes keys that have just expired. A small bucket is scanned for an
-    exact number, and so is a bucket on whose count too few owners agree. The first page is always scanned: it may have all
-    keys, and it fails if the level cannot be reached.
+    """Counts the keys of the bucket in the whole cluster. For a large bucket this is the owners' count, which includes keys that
+    have just expired. A small bucket is scanned for an exact number, and so is a bucket on whose count too few owners agree. The
+    first page is always scanned: it may have all keys, and it fails if the level cannot be reached.
     """
     node = call.node
     walk = Walk(call)
@@ -110,17 +108,13 @@ def dbsize(call: Call) -> Value:
 
 @planned
 def randomkey(call: Call) -> Value:
-    """Answers RANDOMKEY with one of the first keys behind a random position of the key space, or with null if the bucket is
-    empty. Keys are spread about evenly over the positions.
-    """
+    """Takes one of the first keys behind a random position. Keys are spread about evenly over the positions."""
     start = call.node.rng.randrange(len(call.node.bucket.slots) << POSITION_BITS)
     return any_key(call, start)
 
 
 def any_key(call: Call, start: int = 0) -> bytes | None:
-    """Returns a random key from the first page that has keys, scanning from the cursor `start` and wrapping around. Returns
-    None if the bucket is empty.
-    """
+    """Returns a random key of the first page with keys from the cursor `start` on, or None if the bucket is empty."""
     for walk in (Walk(call, start), Walk(call, end=start))[: 2 if start else 1]:
         while page := walk.page():
             if page.found:
@@ -130,9 +124,6 @@ def any_key(call: Call, start: int = 0) -> bytes | None:
 
 @planned
 def keys_in_slot(call: Call, *_words: bytes) -> Value:
-    """Answers CLUSTER GETKEYSINSLOT with up to the requested number of keys of a slot. Any node can answer, because it asks
-    the whole cluster.
-    """
     if (most := integer_of(call.arguments[3])) < 0:
         raise CommandError("ERR Invalid number of keys")
     matching = list[Value]()
@@ -154,9 +145,7 @@ def count_keys_in_slot(call: Call, *_words: bytes) -> Value:
 
 
 def _slot(call: Call) -> tuple[int, Walk]:
-    """Returns the slot that a CLUSTER subcommand names, and a walk over the pages that hold its keys. These pages may also
-    have keys of other slots. Raises CommandError if the slot is invalid.
-    """
+    """Returns the slot that the command names, and a walk over its pages, which may also have keys of other slots."""
     slot = integer_of(call.arguments[2])
     if not 0 <= slot < SLOTS:
         raise CommandError("ERR Invalid slot")

@@ -49,9 +49,8 @@ def _scanned_slots(call: Call) -> int:
 
 
 def _may_be_python_client(call: Call) -> bool:
-    """Returns whether this SCAN may come from Ringwise's own client or from an export, which ask only one node.
-
-    Their connections send no greeting, but they always put COUNT first. Other libraries mostly give their name, or MATCH first.
+    """Returns whether this SCAN may come from Ringwise's own client or from an export, which ask only one node. Their connections
+    send no greeting, but they always put COUNT first. Other libraries mostly give their name, or MATCH first.
     """
     return not call.client.profile.library_name and call.arguments[2:3] == [b"COUNT"]
 

@@ -44,11 +44,9 @@ WORDS_MAX = 4_000  # of a value: a few milliseconds
 
 @plan(apart_if=always)
 def rw_load(view: View, key: Key, context: bytes, kind: bytes, head: bytes, *words: Data) -> Value:
-    """Runs RW.LOAD, which replaces a key by the value in `words`, of type `kind`, in one step. Unless `context` is empty, the
-    key must not have changed since the read that gave this context.
-
-    `head` is the expiry of a collection. The siblings of a string have expiries of their own, so for a string `head` is the
-    context of its RW.INCR sessions.
+    """Replaces a key by the value in `words`, unless it has changed since the read that gave a `context`. `head` is the expiry of
+    a collection. The siblings of a string have expiries of their own, so for a string `head` is the context of its RW.INCR
+    sessions.
     """
     expected = _expected(view, key, context)
     if len(words) > WORDS_MAX:
@@ -66,10 +64,7 @@ def rw_load(view: View, key: Key, context: bytes, kind: bytes, head: bytes, *wor
 
 @plan(apart_if=always)
 def rw_merge(view: View, key: Key, *pieces: bytes) -> Value:
-    """Runs RW.MERGE, which merges one `SavedPart` into a key, and replies with the number of a `Verdict`.
-
-    The part comes in pieces, because it may have a value of the greatest size that an argument can have.
-    """
+    """Merges a `SavedPart`, and replies with a `Verdict`. It comes in pieces, because its value may fill a whole argument."""
     encoded = b"".join(pieces)
     try:
         part = decode_part(encoded)
@@ -91,11 +86,9 @@ def rw_merge(view: View, key: Key, *pieces: bytes) -> Value:
 
 @plan(reads=True, apart_if=always)
 def rw_place(view: View, source: Key, key: Key, context: bytes, expiry: bytes) -> Value:
-    """Runs RW.PLACE, which replaces a key by the collection under `source`, and then deletes the source. Unlike RENAME, it
-    relies on nobody writing to the source.
-
-    If `expiry` is the word STRING, the key becomes a string, and the source is a list with the arguments that follow that
-    word in RW.LOAD.
+    """Replaces a key by the collection under `source`, and then deletes the source. Unlike RENAME, it relies on nobody writing to
+    the source. If `expiry` is the word STRING, the key becomes a string, and the source is a list with the arguments that follow
+    that word in RW.LOAD.
     """
     assert isinstance(view, PlanView), "it is never part of a step"
     expected = _expected(view, key, context)
@@ -161,9 +154,7 @@ def _entries(words: Sequence[bytes]) -> list[bytes]:
 
 
 def _expected(view: View, key: bytes, context: bytes) -> bytes:
-    """Checks that a context token belongs to the key, and returns it in the form that the load operations take. An empty
-    token stays empty. Raises BadContext if the token is invalid.
-    """
+    """Returns a context of this key as the load operations take it, or raises BadContext. An empty one stays empty."""
     return context and Context.parse(context, view.bucket.context_key(key)).token()
 
 
@@ -188,9 +179,7 @@ def _siblings(view: View, words: Sequence[bytes]) -> bytes:
 
 
 def _collection(kind: bytes, words: Sequence[bytes]) -> tuple[str, Sequence[bytes]]:
-    """Converts the words of an RW.LOAD into the content type and the values that `load_collection` takes. The words are as
-    for SADD, RPUSH, HSET, ZADD or RW.PFLOAD. Raises CommandError if `kind` is unknown or the words do not fit it.
-    """
+    """Converts words as for SADD, RPUSH, HSET, ZADD or RW.PFLOAD into the content type and values of `load_collection`."""
     match kind:
         case b"set":
             return MEMBER, words

@@ -107,9 +107,7 @@ class _RestoreOptions(Options):
     freq: Annotated[int | None, integer()] = None
 
     def check(self) -> None:
-        """Raises CommandError if IDLETIME or FREQ is out of range, or if both are given. These are the checks of Redis,
-        although Ringwise ignores both options.
-        """
+        """Checks IDLETIME and FREQ as Redis does, although Ringwise ignores both."""
         if self.idletime is not None and self.freq is not None:
             raise CommandError(SYNTAX)
         if (self.idletime or 0) < 0:
@@ -150,9 +148,8 @@ def _replace(working_copy: WorkingCopy, bytes_max: int, expiry_ms: int, role: st
 
 
 def decode_payload(view: View, payload: bytes) -> tuple[str, list[bytes]]:
-    """Decodes and checks the payload of a RESTORE, and returns the content type and the values for the operation `place`.
-    There are no values if all fields of a hash have expired. Raises RdbError if the payload is malformed, and a Failure if it
-    is over a limit, or has a wrong checksum or an unsupported version or type.
+    """Returns the content type and the values for the operation `place`, which are none if all fields have expired. Raises
+    RdbError if the payload is malformed, and a Failure if it is too large, damaged or unsupported.
     """
 
     def between_parts() -> None:
@@ -186,9 +183,7 @@ def _version_of(payload: bytes, end: int) -> int:
 
 
 def _checked(view: View, reader: Reader, members: Iterable[Member]) -> Iterator[Member]:
-    """Yields the members of a payload, and raises a Failure as soon as they exceed a limit. At the end it raises RdbError if
-    there was no member, or if the payload has further data.
-    """
+    """Yields the members of a payload within the limits. Raises RdbError if there are none, or if further data follow."""
     count = total = 0
     for count, member in enumerate(members, 1):
         if reader.skipped_bytes:
@@ -211,9 +206,7 @@ def _check_size(count: int, size: int) -> None:
 
 
 def _words(kind: str, members: Iterable[Member], wall_ms: int) -> list[bytes]:
-    """Converts the members of a payload into the values for the operation `place`. Expired fields of a hash are left out, and
-    the expiries of the others come last. Raises RdbError if a name occurs twice.
-    """
+    """Converts members into the values for `place`. Expired fields are left out, and the expiries of the others come last."""
     if kind in ("string", "list"):
         return [word for (word,), _ in members]
     words: list[bytes] = []

@@ -56,9 +56,7 @@ def rw_get(view: View, key: Key) -> Value:
 
 
 def _fallback(view: View) -> dict[bytes | str, Value]:
-    """Returns the reply field `stand_in` if a fallback node counted towards the level, and otherwise no field. It warns the
-    client that a read at this level may miss a write (R2).
-    """
+    """Returns the reply field that warns the client that a read at this level may miss a write (R2)."""
     return {"stand_in": 1} if view.sloppy else {}
 
 
@@ -127,32 +125,24 @@ def _swapped(
 
 @step(prepare=_swapped, conditional_if=always)
 def rw_cas(view: View, key: bytes, version: bytes, value: bytes, ttl_ms: int) -> Value:
-    """Runs RW.CAS, which sets a key only if its current version is `version`. Returns the name of the new version, or None if
-    the key had another version. An empty `version` requires that the key does not exist.
-    """
+    """Sets a key only if it has this version, or is absent for an empty one. Returns the new version's name, or None."""
     is_met, _ = view.apply(key, set_if, SAME_VERSION, version, value, ttl_ms and min(view.now_ms + ttl_ms, INTEGER_MAX))
     written = versions.newest(view.read(key)) if is_met else None
     return version_name(written) if written is not None else None
 
 
 def was_overtaken(context: Context | None, record: bytes) -> bool:
-    """Returns whether someone else wrote or deleted a key between a client's read and its put. `context` is that of the read,
-    and `record` is the result of the put. The put itself is always one write that the context has not seen.
-    """
+    """Returns whether someone else wrote between a read with this context and the put that has left this record."""
     return context is not None and versions.unseen_dots(context, record) > 1
 
 
 def knows_all(write: Write, siblings: list[Sibling]) -> bool:
-    """Returns whether a writer has seen all `siblings` that its write has left. Otherwise it must get no context: its next put
-    would silently replace them.
-    """
+    """Returns whether a writer has seen all `siblings`. If not, a context would let its next put silently replace them."""
     return not siblings or (len(siblings) == 1 and not write.tombstone and siblings[0].value == write.value)
 
 
 def _outcome(view: View, key: Key, record: bytes, write: Write) -> Value:
-    """Returns the reply to RW.PUT or RW.DEL, given the record that the write left: its newest version, the number of
-    siblings, and a context if the writer knows them all.
-    """
+    """Returns the reply to RW.PUT or RW.DEL, given the record that the write has left."""
     siblings = outlined_versions(view.bucket, record, view.wall_ms)
     context = versions.context_of(record).token(view.bucket.context_key(key)) if knows_all(write, siblings) else None
     newest = versions.newest(record)
@@ -177,9 +167,7 @@ def _to_delete(view: View, key: Key, options: _DeleteOptions) -> tuple[bytes, Wr
 
 @plan(prepare=_to_delete, blind_if=always, decides_if=_is_if_current, apart_if=_makes_siblings)
 def rw_del(view: View, key: bytes, write: Write | None) -> Value:
-    """Runs RW.DEL. With a context, it deletes only the versions that the context has seen. Without a context, it deletes as
-    DEL does, including the siblings that a plain GET hides.
-    """
+    """Deletes the versions that a context has seen, or without one all, including the siblings that a plain GET hides."""
     if write is None:
         return _outcome(view, key, view.send(key, delete)[1], DELETE)
     return _outcome(view, key, view.write(key, write), write)

@@ -22,9 +22,7 @@ class TooLargeToShow(OverLimit):
 
 
 def check_shown(bucket: Bucket, record: bytes, wall_ms: int) -> bool:
-    """Returns whether a record, or its outline, shows a large collection. Raises TooLargeToShow if that collection does not
-    fit into one reply.
-    """
+    """Returns whether a record or outline shows a large collection. Raises TooLargeToShow if that exceeds one reply."""
     record = outline(record, wall_ms)
     if not is_outline(record) or not any(map(is_of_large_collection, bucket.visible_siblings(record, wall_ms))):
         return False
@@ -34,9 +32,7 @@ def check_shown(bucket: Bucket, record: bytes, wall_ms: int) -> bool:
 
 
 def is_of_large_collection(version: Sibling) -> bool:
-    """Returns whether a version stands for a whole large collection. Such a version has the artificial dot of an outline,
-    which changes whenever the members do.
-    """
+    """Returns whether a version has the artificial dot of an outline, which changes whenever the members do."""
     return version.content_type in COLLECTION_TYPES and version.actor[:8] == version.actor[8:]
 
 
@@ -45,16 +41,12 @@ def is_long_to_show(record: bytes) -> bool:
 
 
 def outlined_versions(bucket: Bucket, record: bytes, wall_ms: int) -> list[Sibling]:
-    """Returns the live versions of a record, without reading the members of a large collection. This is enough for a reply
-    that shows no values.
-    """
+    """Returns the live versions of a record, without reading the members of a large collection."""
     return bucket.visible_siblings(outline(record, wall_ms), wall_ms)
 
 
 def shown_versions(bucket: Bucket, record: bytes, wall_ms: int) -> list[Sibling]:
-    """Returns the live versions of a record with their values, where a collection is one JSON value. Any thread may call it.
-    Raises TooLargeToShow if a collection does not fit into one reply.
-    """
+    """Returns the live versions with their values, or raises TooLargeToShow. Any thread may call it."""
     outlined = outlined_versions(bucket, record, wall_ms)
     if type(record) is bytes or not check_shown(bucket, record, wall_ms):
         return outlined

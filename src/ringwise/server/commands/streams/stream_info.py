@@ -50,9 +50,7 @@ class _Wanted(NamedTuple):
 
 
 def _wanted(_view: View, words: list[bytes]) -> _Wanted | None:
-    """Parses the optional arguments of XPENDING: [IDLE ms] start end count [consumer]. Returns None if there are none. Like
-    Redis, it ignores up to two further words.
-    """
+    """Parses [IDLE ms] start end count [consumer]. Like Redis, it ignores up to two further words."""
     if not words:
         return None
     if not 3 <= len(words) <= 6:
@@ -105,9 +103,7 @@ def consumers(view: View, _name: bytes, key: Key, group: bytes) -> Value:
 
 
 def _progress(stream: Stream, group: Group) -> Described:
-    """Returns the fields of XINFO that show how far a consumer group has read. The lag is null while the group has yet to
-    catch up after a partition.
-    """
+    """Returns how far a group has read. The lag is null while the group has yet to catch up after a partition."""
     return {
         "last-delivered-id": text_of(group.last),
         "entries-read": None if group.read == UNKNOWN else group.read,

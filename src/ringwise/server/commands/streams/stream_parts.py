@@ -40,9 +40,7 @@ _ENDS = {b"-": LEAST_ID, b"+": GREATEST_ID}
 
 
 def parsed_id(text: bytes, sequence: int = 0) -> Id | None:
-    """Parses a stream ID such as 5-1, or returns None if the text is not a valid ID. If the text has only the milliseconds,
-    `sequence` is the second part.
-    """
+    """Parses an ID such as 5-1, or returns None. If the text has only the milliseconds, `sequence` is the second part."""
     if not (match := _ID.fullmatch(text)):
         return None
     parts = int(match[1]), int(match[2] or sequence)
@@ -56,16 +54,12 @@ def id_in(text: bytes, sequence: int = 0) -> Id:
 
 
 def bound_in(text: bytes, sequence: int = 0) -> Id:
-    """Parses a bound of a range: a stream ID, `-` for the least ID, or `+` for the greatest. Raises CommandError for any
-    other text.
-    """
+    """Parses an ID, or `-` for the least, or `+` for the greatest."""
     return _ENDS.get(text) or id_in(text, sequence)
 
 
 def _included(text: bytes, sequence: int, inward: int, side: str) -> Id:
-    """Parses a bound of a range into the first or last ID that the range includes. An exclusive bound, which begins with "(",
-    is moved by `inward`, which is 1 or -1.
-    """
+    """Returns the first or last ID that a range includes. A bound that begins with "(" is moved by `inward`, 1 or -1."""
     if not text.startswith(b"("):
         return bound_in(text, sequence)
     if (id_ := shifted(id_in(text[1:], sequence), inward)) is None:
@@ -86,9 +80,7 @@ Count: TypeAlias = Annotated[int, lambda _view, text: max(0, integer_of(text))]
 
 
 def at_least(least: int, trouble: str) -> Convert:
-    """Returns a parser of an integer argument, which raises the error `trouble` if the number is below `least`. A text that
-    is not an integer gets the usual error instead.
-    """
+    """Returns a converter with the error `trouble` for a number below `least`, and the usual one for any other word."""
 
     def convert(_view: object, text: bytes) -> int:
         if (number := integer_of(text)) < least:
@@ -124,9 +116,7 @@ def with_group(view: View, key: bytes, name: bytes) -> tuple[Stream, Group]:
 
 
 def group_of(stream: Stream, key: bytes, name: bytes) -> Group:
-    """Returns the consumer group of this name. Raises CommandError, in the words of XGROUP and XINFO, if the stream has no
-    such group.
-    """
+    """Returns a consumer group, or raises CommandError in the words of XGROUP and XINFO."""
     if (group := stream.group(name)) is None:
         raise CommandError(f"NOGROUP No such consumer group '{shown(name)}' for key name '{shown(key)}'")
     return group
@@ -139,9 +129,7 @@ def wrong_options(view: View) -> str:
 
 
 def entry_reply(view: View, value: bytes) -> Encoded:
-    """Encodes one stream entry as a reply, given the value of its row: the ID, and the fields. An entry that was deleted has
-    null in place of its fields.
-    """
+    """Encodes an entry, given the value of its row. One that was deleted has null in place of its fields."""
     text = text_of(value[ENTRY_ID])
     payload = value[PAYLOAD]
     fields = hiredis.pack_command(unpack_fields(payload)) if payload else NULL_ARRAY[view.protocol]  # type: ignore[arg-type]  # its stub has one element
@@ -149,9 +137,7 @@ def entry_reply(view: View, value: bytes) -> Encoded:
 
 
 def array_of(view: View, values: Iterable[Value]) -> Encoded:
-    """Encodes the values as an array reply, and pauses for other clients if they are many. Raises OverLimit if the reply
-    would be too long.
-    """
+    """Encodes an array, and pauses if the values are many. Raises OverLimit if the reply would be too long."""
     pieces = within_limit(encode(each, view.protocol) for each in paced(values))
     return Encoded(b"*%d\r\n%b" % (len(pieces), b"".join(pieces)))
 

@@ -85,10 +85,8 @@ _Streams: TypeAlias = Annotated[Reading, Rest(_streams)]
 
 
 def _reply(view: View, found: Sequence[tuple[bytes, bytes | Pieces]]) -> Value:
-    """Returns the reply to XREAD or XREADGROUP, which maps each key to its entries, or null if nothing was found.
-
-    `found` has each key with its encoded entries, or with a ticket that stands for a long reply. The map is encoded here,
-    because a key may be in it twice. A reply with tickets is sent from here, and the result is then ANSWERED.
+    """Returns the map of keys to their entries, or sends it if it has tickets. The map is encoded here, because a key may be in
+    it twice.
     """
     if not found:
         return NULL_ARRAY[view.protocol]
@@ -124,9 +122,7 @@ def has_group(view: View, key: bytes, group: bytes) -> Encoded:
 
 
 def _after(view: View, key: bytes, word: bytes) -> Id:
-    """Returns the ID behind which XREAD reads a stream, given the client's word for it: an ID, `$` for new entries, or `+`
-    for the last entry.
-    """
+    """Returns the ID behind which XREAD reads, given an ID, `$` for new entries, or `+` for the last entry."""
     stream_of(view, key)  # raises WrongType
     if word == b">":
         raise CommandError(_NEW_WITHOUT_GROUP)
@@ -157,10 +153,8 @@ def _after_in_group(view: View, key: bytes, group: bytes, word: bytes) -> Id:
 
 
 def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Value:
-    """Runs one try of XREADGROUP: delivers entries of each stream to the consumer, and returns the reply.
-
-    If a step is refused after some entries were delivered, the client gets those entries. If the outcome of a step is
-    unknown, the client gets that error, and the delivered entries stay pending.
+    """Runs one try of XREADGROUP. If a step is refused after some entries were delivered, the client gets those entries. If the
+    outcome of a step is unknown, the client gets that error, and the delivered entries stay pending.
     """
     if options.group is _NO_GROUP:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
@@ -186,18 +180,14 @@ def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Val
 
 
 def _delivered(view: View, values: list[bytes]) -> Encoded | Pieces:
-    """Encodes the entries that XREADGROUP has delivered from one stream as an array reply. Within a step the reply has no
-    size limit, because the entries are already pending, and the client must get them.
-    """
+    """Encodes delivered entries. Within a step they have no size limit, because they are already pending."""
     header = b"*%d\r\n" % len(values)
     entries = map(partial(entry_reply, view), values)
     return Encoded(header + b"".join(paced(entries))) if view.is_atomic else array_reply(header, len(values), entries)
 
 
 def _deliver(view: View, options: _GroupOptions, key: bytes, after: Id, values: list[bytes]) -> None:
-    """Delivers entries of one stream to a consumer, in steps of at most DELIVERED_AT_ONCE, and appends them to `values`. If
-    `after` is NEW, these are new entries, and otherwise the consumer's pending entries behind that ID.
-    """
+    """Appends to `values` the new entries if `after` is NEW, and else the consumer's pending entries behind that ID."""
     (group, consumer) = options.group
     bytes_max = view.collection_bytes_max
     size = 0
@@ -246,10 +236,8 @@ def _is_long(options: _ReadOptions) -> bool:
 
 
 class _OfStreams(PlanFunction):
-    """The handler of XREAD and XREADGROUP.
-
-    By itself, a command for which `apart_if` holds runs at its client's node, which remembers what `$` means and fetches the
-    pieces of a long reply. A MULTI may still make the command part of its step.
+    """XREAD or XREADGROUP. By itself, a command for which `apart_if` holds runs at its client's node, which remembers what `$`
+    means and fetches the pieces of a long reply. A MULTI may still make the command part of its step.
     """
 
     def is_apart(self, view: View, values: Sequence[Any]) -> bool:

@@ -45,9 +45,7 @@ def _change(view: View, key: bytes, accesses: Sequence[Access]) -> Sequence[int 
 
 
 def _accesses(view: View, words: Sequence[bytes]) -> list[Access]:
-    """Parses the words of BITFIELD into its GET, SET and INCRBY operations. Their order matters, because OVERFLOW applies
-    only to those behind it.
-    """
+    """Parses the operations of BITFIELD. OVERFLOW applies only to those behind it."""
     accesses = []
     overflow = bits.WRAP
     at = 0
@@ -96,9 +94,7 @@ def bitfield(view: View, key: Key, accesses: _Accesses) -> Value:
 
 
 def _counted(view: View, words: Sequence[bytes]) -> tuple[int, int, int] | None:
-    """Parses the range [first last [BYTE | BIT]] of BITCOUNT. Returns the first and last position and the bits in one unit,
-    or None if the range is empty whatever the value is.
-    """
+    """Parses [first last [BYTE | BIT]] into both positions and the bits of a unit, or None if the range is always empty."""
     if len(words) not in (0, 2, 3):
         raise CommandError(SYNTAX)
     first, last = map(integer_of, words[:2] or (b"0", b"-1"))
@@ -113,9 +109,7 @@ def bitcount(view: View, key: Key, span: Late[Annotated[tuple[int, int, int] | N
 
 
 def _searched(view: View, words: Sequence[bytes]) -> tuple[int, int | None, int]:
-    """Parses the range [first [last [BYTE | BIT]]] of BITPOS. Returns the first position, the last position (None if it is
-    not given), and the bits in one unit. As in Redis, the unit is checked before `last`.
-    """
+    """Parses [first [last [BYTE | BIT]]] into both positions and the bits of a unit. As in Redis, the unit is checked first."""
     if len(words) > 3:
         raise CommandError(SYNTAX)
     first = integer_of(words[0]) if words else 0
@@ -127,9 +121,7 @@ def _searched(view: View, words: Sequence[bytes]) -> tuple[int, int | None, int]
 def bitpos(
     view: View, key: Key, bit: int, span: Late[Annotated[tuple[int, int | None, int], Rest(_searched)]]
 ) -> Value:
-    """Answers BITPOS with the position of the first bit in the range that equals `bit`, or with -1 if there is none. If the
-    range has no last position, the string counts as followed by zeros.
-    """
+    """If the range has no last position, the string counts as followed by zeros."""
     if bit not in (0, 1):
         raise CommandError("ERR The bit argument must be 1 or 0.")
     if (value := text_at(view, key)) is None:
@@ -142,9 +134,7 @@ def bitpos(
 
 
 def _range(value: Text, first: int, last: int, unit: int) -> range:
-    """Returns the positions of the bits in a value from `first` to `last`, both included. These count in units of `unit`
-    bits, and from the end if they are negative.
-    """
+    """Returns the bits from unit `first` through unit `last`. Negative positions count from the end."""
     size = 8 * len(value) // unit
     first, last = (max(0, each + size if each < 0 else each) for each in (first, last))
     return range(first * unit, min(size, last + 1) * unit)
@@ -158,9 +148,7 @@ def _bits_in(value: Text, positions: range) -> int:
 
 @plan(stores=True, decides_if=always)
 def bitop(view: View, combine: _Operator, target: Key, *sources: bytes) -> Value:
-    """Runs BITOP, which combines the source strings bit by bit and stores the result under `target`. `combine` is None for
-    NOT. Returns the length of the result, which is that of the longest source; shorter sources are padded with zeros.
-    """
+    """Shorter sources are padded with zeros. `combine` is None for NOT."""
     if combine is None and len(sources) > 1:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
     view.fetch_outlines(sources)

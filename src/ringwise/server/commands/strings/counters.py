@@ -72,9 +72,7 @@ def _sequence(_view: View, text: bytes) -> int:
 
 
 def _overlapping(view: View, key: Key, level: Level) -> Level:
-    """Returns the level at which RW.INCR runs, whose reads must see its earlier writes. A quorum level is raised to one that
-    ensures this. Raises CommandError for any other level that is sloppy, or whose R + W does not exceed the number of owners.
-    """
+    """Returns a level whose reads see the earlier writes. It raises a quorum level to that, and refuses a weaker one."""
     level = (
         RAISED_QUORUM
         if level is QUORUM
@@ -107,8 +105,6 @@ def rw_incr(
     _seq: Annotated[None, choice(SEQ=None)],
     counter: Annotated[int, _sequence],
 ) -> Value:
-    """Runs RW.INCR, which adds `amount` to a counter only once for each session and sequence number, however often it is
-    sent. Returns the counter's value, and whether this increment had been applied before.
-    """
+    """Adds `amount` only once for each session and sequence number, however often the command is sent."""
     again = view.apply(key, counters.increment_once, amount, session, counter)
     return {"value": int(view.string(key) or b"0"), "again": int(again)}

@@ -18,13 +18,11 @@ def _estimate(record: bytes, wall_ms: int) -> bytes:
 
 @step
 def pfadd(view: View, key: Key, *elements: Data) -> Value:
-    """Adds elements to a HyperLogLog. Returns 1 if the key is new or its count may have changed, and otherwise 0."""
     return int(view.apply(key, hyperloglogs.estimate_add, hyperloglog.of_elements(elements)))
 
 
 @read(outlines=True)
 def pfcount(view: View, *keys: bytes) -> Value:
-    """Returns the estimated number of distinct elements in the union of these HyperLogLogs."""
     return hyperloglog.count(hyperloglog.union(view.each(_estimate, keys)))
 
 
@@ -37,9 +35,7 @@ def pfmerge(view: View, target: Key, *sources: bytes) -> Value:
 
 @plan
 def rw_pfload(view: View, key: Key, dense: bytes) -> Value:
-    """Runs RW.PFLOAD, which merges a HyperLogLog into a key, as PFMERGE does. The source is not a key, but a string in the
-    dense encoding of Redis, as GET shows it.
-    """
+    """Merges a string in the dense encoding of Redis, as GET shows it, into a key."""
     if not hyperloglog.is_redis_dense(dense):
         raise CommandError("ERR the value is no HyperLogLog in the dense encoding of Redis, which GET shows")
     view.send(key, hyperloglogs.estimate_add, hyperloglog.from_redis(dense))

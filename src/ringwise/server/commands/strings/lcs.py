@@ -47,9 +47,7 @@ def lcs(view: View, first: bytes, second: bytes, late: Late[_LcsOptions]) -> Val
 
 
 def _common_runs(a: bytes, b: bytes) -> list[tuple[int, int, int]]:
-    """Finds a longest common subsequence of two strings, and returns its contiguous runs, the last run first. Each run is its
-    start in `a`, its start in `b`, and its length.
-    """
+    """Returns the runs of a longest common subsequence, the last first, each as its start in `a` and in `b`, and its length."""
     columns = [0] * 256  # for each byte value, a bit mask of its positions in b
     for j, byte in enumerate(b):
         columns[byte] |= 1 << j

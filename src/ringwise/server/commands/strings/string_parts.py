@@ -15,9 +15,7 @@ from ringwise.wire.replies import Value
 
 
 def text_at(view: View, key: bytes) -> string_parts.Text | None:
-    """Returns the string under a key, or None if the key is absent. Unlike `view.string`, it does not copy a long value.
-    Raises WrongType for a key of another type.
-    """
+    """Does as `view.string`, but does not copy a long value."""
     return string_parts.text_of(view.read(key), view.wall_ms)
 
 

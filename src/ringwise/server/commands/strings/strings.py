@@ -49,9 +49,7 @@ class _SetOptions(Options):
 
 
 def _checked(view: View, key: Key, value: Data, options: _SetOptions) -> tuple[bytes, bytes, _SetOptions]:
-    """Returns the parsed arguments of SET, after checking the expiry of a conditional SET. That check comes before the step,
-    because a command with an invalid time must not make its key linearizable.
-    """
+    """Checks the expiry of a conditional SET before the step, because an invalid one must not make its key linearizable."""
     if options.condition and options.lifetime:
         expiry_of(view, *options.lifetime)
     return key, value, options
@@ -118,9 +116,6 @@ def _is_one(values: dict[bytes, bytes]) -> bool:
 
 @plan(step_if=_is_one, conditional_if=_is_one, decides_if=always, crosses=True)
 def set_all_new(view: View, values: _Values) -> Value:
-    """Runs MSETNX: sets all keys and returns 1 if none of them exists, and otherwise returns 0. It fails if several keys
-    cannot be handled in one step.
-    """
     if len(values) == 1:
         ((key, value),) = values.items()
         return int(view.apply(key, conditions.set_if, NX, b"", value)[0])
@@ -157,7 +152,4 @@ def mset(view: View, values: _Values) -> Value:
 
 @partial(Deletion, blind_if=always)
 def delete(view: View, *names: bytes) -> int:
-    """Deletes keys, and returns how many of them existed. A key that is named twice counts once. A name that no key can have,
-    because it is empty or too long, is skipped.
-    """
     return view.delete([key for key in distinct(names) if can_be(view, key)])

@@ -70,9 +70,7 @@ class ScriptLimit(OverLimit):
 
 
 class Interpreter:
-    """A Lua state that runs one script at a time. A script leaves nothing behind but its compiled form, so the nodes of a
-    process can share an interpreter.
-    """
+    """A Lua state that runs one script at a time. Only compiled scripts stay in it, so the nodes of a process can share it."""
 
     def __init__(self) -> None:
         self.ticker = Ticker()
@@ -101,13 +99,11 @@ class Interpreter:
         function: bytes | None = None,
         time_ms_max: int | None = None,
     ) -> bytes:
-        """Runs a script, and returns its encoded reply, which is an error reply if the script fails.
+        """Runs a script, and returns its encoded reply or error. Raises ScriptLimit, or whatever `call` or `check` raises.
 
-        `arguments` has KEYS, then ARGV. `call` runs the script's commands; without it, the script is only compiled. `seed`
-        seeds `math.random`. With `function`, the text is a library, and that function of it runs. `check` is called every few
-        milliseconds, and may pause the script.
-
-        Raises ScriptLimit, or whatever `call` or `check` raises.
+        `arguments` has KEYS, then ARGV. `call` runs the script's commands; without it, the script is only compiled. With
+        `function`, the text is a library, and that function of it runs. `check` is called every few milliseconds, and may pause
+        the script.
         """
         # hot path
         assert not self.is_in_use, "a script runs no script"
@@ -157,9 +153,7 @@ class Interpreter:
             del raised  # or it would form a circle with its traceback
 
     def _stop_clock(self) -> Work:
-        """Stops counting the script's processor time when its fiber begins to wait, and returns a function that resumes the
-        count. The processor works for others in between.
-        """
+        """Stops counting processor time while the script's fiber waits, and returns a function that resumes the count."""
         used_s = thread_time() - self._began_s
         self.ticker.stop()
         self.ticker.turn_hook_on()  # a script that always waits before the next tick has a limit, too
@@ -171,18 +165,14 @@ class Interpreter:
         return go_on
 
     def _make_room(self, passed_bytes: int) -> None:
-        """Raises the script's memory limit, so that it can handle arguments or a reply of this size. Raises ScriptLimit if
-        the size exceeds PASSED_BYTES_MAX.
-        """
+        """Raises the memory limit for arguments or a reply of this size. Beyond PASSED_BYTES_MAX, it raises ScriptLimit."""
         if passed_bytes > PASSED_BYTES_MAX:
             raise ScriptLimit(b"memory")
         self._bytes_max += COPIES * (passed_bytes - self._passed_bytes)
         self._passed_bytes = passed_bytes
 
     def hold(self, size: int) -> None:
-        """Counts `size` bytes that the caller keeps for the running script towards the script's memory limit. The size
-        replaces that of the previous call. Raises ScriptLimit if the script is now over its limit.
-        """
+        """Counts `size` bytes outside Lua towards the script's memory, in place of the last size. It may raise ScriptLimit."""
         self._bytes_max = self._bytes_max + self._held_bytes - size
         self._held_bytes = size
         if self._lua.get_memory_used() > self._bytes_max:
@@ -195,9 +185,7 @@ class Interpreter:
         check: Callable[[], None] | None = None,
         time_ms_max: int | None = None,
     ) -> bytes:
-        """Compiles a script or a library, and raises CommandError if that fails. For a library, it returns the registered
-        functions as an encoded reply.
-        """
+        """Compiles a script, or raises CommandError. For a library, it returns the functions as an encoded reply."""
         reply = self.run(text, (), 0, None, 2, 0, check, b"" if is_library else None, time_ms_max)
         if reply[:1] == b"-":
             raise CommandError(reply[1:-2].decode("utf-8", "backslashreplace"))
@@ -208,9 +196,7 @@ class Interpreter:
         return self._lua.get_memory_used(total=True) or 0
 
     def close(self) -> None:
-        """Frees Lua's memory now. The interpreter is part of a reference cycle through Lua, which the garbage collector of a
-        node would hardly ever find.
-        """
+        """Frees Lua's memory now, because the garbage collector would hardly ever find the reference cycle through Lua."""
         self.ticker.close()
         del self._lua, self._enter
 
@@ -248,9 +234,7 @@ class Interpreter:
         self._enter = enter
 
     def _collect(self) -> None:
-        """Collects Lua's garbage after a script, and opens a new Lua state if too much memory is still in use. This can take
-        as long as the script did, so it pauses like a script. It does not change the script's outcome.
-        """
+        """Collects Lua's garbage, or opens a new state. This can take as long as the script did, so it pauses like a script."""
         raised = self._raised
         for _ in range(2):  # a cycle that is under way keeps what it has seen
             while not self._lua.execute(b"return collectgarbage('step')"):
@@ -268,9 +252,7 @@ class Interpreter:
         self._lua.set_max_memory(0)
 
     def _is_late(self) -> bool:
-        """Calls the script's `check`, and returns whether the script has to stop, because something has raised or its time is
-        up. Lua's hook calls this.
-        """
+        """Calls `check` for Lua's hook, and returns whether the script has to stop."""
         try:
             if self._check is not None and self._raised is None:
                 self._check()
@@ -280,9 +262,7 @@ class Interpreter:
         return self._raised is not None or 1000 * (thread_time() - self._began_s) > self._time_ms_max
 
     def _command(self, protocol: int, *line: bytes) -> bytes | None:
-        """Runs a command for Lua, and returns its encoded reply. The arguments that `_take` has collected come before `line`.
-        After an exception it returns None, which stops the script.
-        """
+        """Runs a command whose first words `_take` may have collected. After an exception, None stops the script."""
         # hot path
         self._lua.set_max_memory(0)
         try:
@@ -298,9 +278,7 @@ class Interpreter:
         return reply
 
     def _take(self, *parts: bytes) -> None:
-        """Collects some arguments for the next call of `_command` or `_joined`. Lua passes long lists in slices, because
-        lupa's time grows with the square of the number of arguments.
-        """
+        """Collects words for `_command` or `_joined`, because lupa's time grows with the square of the number of arguments."""
         self._line += parts
 
     def _joined(self, separator: bytes) -> bytes:

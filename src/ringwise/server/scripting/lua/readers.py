@@ -48,9 +48,7 @@ class Mistake(Exception):
 
 
 class JsonReader:
-    """Splits a JSON text into tokens, as Lua CJSON 2.1 does. Like that library, it accepts any bytes in a string, and the
-    number formats of C.
-    """
+    """Splits JSON into tokens as Lua CJSON 2.1 does, which accepts any bytes in a string, and the number formats of C."""
 
     def __init__(self, text: bytes, depth_max: int, takes_invalid_numbers: bool) -> None:
         self._text = text
@@ -61,9 +59,7 @@ class JsonReader:
         self._value: Tokens = ()
 
     def read(self) -> Iterator[Tokens]:
-        """Yields the tokens of the text, and at last OFFSET with the number of bytes read. An empty tuple gives the caller a
-        chance to pause. Raises Mistake if the text is malformed.
-        """
+        """Yields the tokens of the text, and at last OFFSET. Raises Mistake if the text is malformed."""
         if len(self._text) >= 2 and 0 in self._text[:2]:
             raise Mistake("JSON parser does not support UTF-16 or UTF-32")
         closing: list[str] = []  # for each open array or object
@@ -174,9 +170,8 @@ _CONSTANTS: dict[int, Tokens] = {0xC0: NULL, 0xC2: (False,), 0xC3: (True,)}
 
 
 def read_msgpack(text: bytes, at: int, most: float) -> Iterator[Tokens]:
-    """Yields the tokens of up to `most` MessagePack values from offset `at`, and at last OFFSET with the position behind
-    them. Like cmsgpack, it accepts any bytes in a string and any value as a key, but no extension types. Raises Mistake if
-    the data is malformed.
+    """Yields the tokens of up to `most` values from offset `at`, and at last OFFSET, or raises Mistake. Like cmsgpack, it accepts
+    any bytes in a string and any value as a key, but no extension types.
     """
 
     def take(size: int) -> bytes:

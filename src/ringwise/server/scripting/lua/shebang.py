@@ -8,9 +8,7 @@ _FLAGS = {b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cro
 
 
 def flags_of(text: bytes) -> set[bytes] | None:
-    """Returns the flags in a script's first line, such as `#!lua flags=no-writes`, or None if the script does not begin with
-    `#!`. Raises CommandError if the line is malformed or has an unknown flag.
-    """
+    """Returns the flags in a first line such as `#!lua flags=no-writes`, or None without `#!`. It may raise CommandError."""
     if text[:2] != b"#!":
         return None
     line, end, _ = text.partition(b"\n")

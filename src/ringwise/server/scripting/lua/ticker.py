@@ -25,9 +25,7 @@ _library.lua_sethook.argtypes = [ctypes.c_void_p, ctypes.c_void_p, ctypes.c_int,
 
 
 class _Clock:
-    """The one thread of a process that turns on the hooks of all running interpreters, every TICK_S. It sleeps while no
-    script runs.
-    """
+    """The one thread of a process that turns on the hooks every TICK_S. It sleeps while no script runs."""
 
     def __init__(self) -> None:
         self.running: set[Ticker] = set()
@@ -58,18 +56,14 @@ class Ticker:
         self._lock = threading.Lock()  # held while the addresses are used, since Lua may be about to free the threads
 
     def watch(self, thread: int) -> None:
-        """Makes the Lua thread at this address the only one to be interrupted, remembers its hook, and turns the hook off for
-        now. Lua may free the previously watched threads afterwards.
-        """
+        """Makes the Lua thread at this address the only one to be interrupted. Lua may free the earlier ones afterwards."""
         with self._lock:
             self._threads = {0: thread}
             self._hook = _library.lua_gethook(thread)
         self.turn_hook_off()
 
     def watch_coroutine(self, depth: int, name: bytes) -> None:
-        """Adds a Lua coroutine to the threads that are interrupted. `name` has its address, as in `thread: 0x55d0`. It
-        replaces the coroutine at the same nesting depth, which Lua may free afterwards.
-        """
+        """Watches a coroutine, named like `thread: 0x55d0`, in place of the last one at this depth, which Lua may then free."""
         with self._lock:
             self._threads[depth] = int(name.removeprefix(b"thread: "), 16)
 

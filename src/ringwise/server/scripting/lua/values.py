@@ -46,9 +46,7 @@ _DIFFERS = "Redis would make something else of the text"
 
 
 class Values:
-    """The JSON and MessagePack functions that one interpreter offers to Lua. Each function that returns strings first lifts
-    Lua's memory limit, because lupa does not survive a refused allocation.
-    """
+    """The functions that Lua gets. Each that returns strings lifts Lua's memory limit, as interpreter.py explains."""
 
     def __init__(self, lift_limit: Callable[[], None]) -> None:
         self._lift_limit = lift_limit
@@ -59,9 +57,7 @@ class Values:
         return {each.__name__.encode(): each for each in offered}
 
     def read_json(self, text: bytes, depth_max: int, takes_invalid_numbers: object) -> Tokens:
-        """Starts to decode a JSON text, and returns the first batch of tokens, preceded by their number. `next_tokens`
-        returns the later batches in that form.
-        """
+        """Starts to decode JSON, and returns the number of tokens in the first batch, and these tokens, as `next_tokens` does."""
         exact = _in_batches(JsonReader(text, depth_max, bool(takes_invalid_numbers)).read())
         self._batches = _first_by_msgspec(_decode_json, text, depth_max, exact)
         return self.next_tokens()
@@ -81,9 +77,7 @@ class Values:
         self._batches = iter(())
 
     def escaped(self, text: bytes) -> bytes:
-        """Returns a string with the JSON escapes that cjson writes, without the surrounding quotes. Bytes that are not valid
-        UTF-8 stay as they are.
-        """
+        """Returns a string with the escapes of cjson, without the quotes. Bytes that are not valid UTF-8 stay as they are."""
         self._lift_limit()
         escaped = json.encode(text.decode("latin-1"))[1:-1].decode().encode("latin-1")
         return escaped.replace(b"/", b"\\/").replace(b"\x7f", b"\\u007f")
@@ -117,9 +111,7 @@ def _decode_msgpack(text: bytes) -> object:
 def _first_by_msgspec(
     decode: Callable[[bytes], object], text: bytes, depth_max: int, exact: Iterator[Tokens]
 ) -> Iterator[Tokens]:
-    """Yields the tokens of a text in batches, as msgspec decodes it. If msgspec fails or would differ from Redis, this yields
-    AGAIN, and then the batches of the slower reader `exact`.
-    """
+    """Yields the batches that msgspec decodes. If it fails or would differ from Redis, AGAIN and those of `exact` follow."""
     try:
         yield from _flattened(decode(text), depth_max, len(text))
     # ValueError: also no UTF-8. TypeError: a map as a key. OverflowError: a date
@@ -129,9 +121,7 @@ def _first_by_msgspec(
 
 
 def _flattened(value: object, depth_max: int, size: int) -> Iterator[Tokens]:
-    """Yields the tokens of a decoded value in batches, and at last OFFSET with `size`. Raises ValueError if the value is
-    nested too deeply, or has something that Redis would decode differently.
-    """
+    """Yields the tokens of a value in batches. Raises ValueError if it is too deep, or if Redis would decode it differently."""
     # hot path
     batch: list[bytes | float | None] = []
     add = batch.append
