@@ -33,8 +33,9 @@ PERCENT_MAX = 5
 # The files of the benchmark. They replace those of the release.
 BENCHMARK = (
     *(f"bench/{name}.py" for name in ("cost", "cost_rows", "cost_cluster")),
-    *(f"sim/{name}.py" for name in ("nodes", "link", "lockstep", "engine")),
+    *(f"sim/{name}.py" for name in ("nodes", "link", "lockstep")),
 )
+MODEL_ENGINE = "sim/engine.py"
 PROGRAM = "import gc, sys; gc.disable(); from bench.cost import count_rows; count_rows(*sys.argv[1:])"
 CACHEGRIND = "valgrind", "--quiet", "--tool=cachegrind", "--cache-sim=no"
 
@@ -107,13 +108,17 @@ def measure(root: Path, names: Sequence[str], python: str) -> Figures:
 
 
 def check_out(release: str, root: Path) -> Path:
-    """Writes the source of the release there, with today's benchmark."""
-    archive = subprocess.run(["git", "archive", release, "src"], cwd=ROOT, capture_output=True, check=False)
+    """Writes the source of the release there, with today's benchmark. The release keeps its own model engine, which
+    fits its store.
+    """
+    command = ["git", "archive", release, "src", f"*{MODEL_ENGINE}"]
+    archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         raise SystemExit(f"Commit {release} is not in this clone. If it is a shallow one: git fetch --unshallow")
     for folder in ("bench", "sim"):
         (root / folder).mkdir(parents=True)
     subprocess.run(["tar", "-x", "-C", root], input=archive.stdout, check=True)
+    next(root.rglob(MODEL_ENGINE)).replace(root / MODEL_ENGINE)
     for file in BENCHMARK:
         shutil.copy(ROOT / file, root / file)
     return root

@@ -122,21 +122,21 @@ def requests_of(backup: Backup, cluster: Cluster, tasks: Sequence[Task]) -> Iter
         for task in tasks:
             name = task.name
             stream = b"%b %f" % (name, cluster.scheduler.now_ms)
-            positions = {member: 0 for member in sorted(task.members(owners)) if name not in notes[member]}
+            offsets = {member: 0 for member in sorted(task.members(owners)) if name not in notes[member]}
             for item in batches_of(reader.runs(unsettled, task.slots, task.buckets), owners):
-                for member, position in positions.items():
+                for member, offset in offsets.items():
                     node = machines[member].node
                     assert node is not None
                     if isinstance(item, TaskRead):
                         note = TaskNote(name, item.records, item.roots.get(member, 0))
-                        yield machines[member], partial(node.restore.end_task, NAME, stream, position, note)
+                        yield machines[member], partial(node.restore.end_task, NAME, stream, offset, note)
                     elif member in item.owners:
                         data = item.data
                         yield (
                             machines[member],
-                            partial(node.restore.take_piece, NAME, stream, position, len(data), data),
+                            partial(node.restore.take_piece, NAME, stream, offset, len(data), data),
                         )
-                        positions[member] += len(data)
+                        offsets[member] += len(data)
 
 
 def _has_room(node: Node) -> bool:

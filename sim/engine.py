@@ -30,7 +30,7 @@ class Medium:
         self.records: dict[bytes, bytes] = {}
         self._keys: list[bytes] | None = []  # sorted. None if records came or went since
         self.summaries: dict[bytes, bytes] = {}
-        self.position = 0
+        self.log_offset = 0
         self.stamp = 0
         self.flushes = 0
         self.bad_blocks: list[LostRange] = []  # a read that needs one fails, and so does each flush (S4)
@@ -101,8 +101,8 @@ class ModelEngine:
         self.behind = False  # Makes `busy` true, as if compactions were behind.
 
     @property
-    def position(self) -> int:
-        return self._medium.position
+    def log_offset(self) -> int:
+        return self._medium.log_offset
 
     @property
     def stamp(self) -> int:
@@ -272,14 +272,14 @@ class ModelWriter:
     def replacement(self) -> None:
         return None
 
-    def finish(self, position: int, stamp: int) -> None:
+    def finish(self, log_offset: int, stamp: int) -> None:
         if self._engine.fail_flushes:
             raise FlushFailed("no space left on device")
         self._engine.check_blocks(b"", b"\xff", FlushFailed)
         medium = self._medium
         medium.write(self._records)
         medium.lost = self._engine.damage.lost
-        medium.position = position
+        medium.log_offset = log_offset
         medium.stamp = stamp
         medium.flushes += 1
 

@@ -449,7 +449,7 @@ class Machine:
         store.witness = world.witness
         store.name = self.name
         store.wall_ms = lambda: EPOCH_MS + LATEST_CLOCK_MS + int(world.scheduler.now_ms)
-        identity.begin(store.position, rng.randbytes)
+        identity.begin(store.log_offset, rng.randbytes)
         peer_port, port, http_port = (first + self.world.on_host(self.host).index(self) for first in PORTS)
         member = Member(
             self.member_name, identity.node, f"{self.host}.sim", peer_port, port, http_port, dc=self.datacenter

@@ -110,9 +110,9 @@ class Machine:
             self.store.put(slot, row_key, checksum, record)
             self.records[slot, row_key] = self.records.get((slot, row_key), {b""}) | {record}
         with suppress(WritingEnded):
-            position = self.store.append([encode_rows(rows)])
+            log_offset = self.store.append([encode_rows(rows)])
             self.work()
-            if self.store.synced >= position:
+            if self.store.synced >= log_offset:
                 self.records |= {(slot, row_key): {record} for slot, row_key, _, record in rows}
 
     def read(self, row: Row) -> bytes:

@@ -59,7 +59,7 @@ class Violation(Exception):
 class Write:
     record: bytes
     is_awaited: bool = False  # it asks for a sync in any mode
-    position: int = 0  # of the log, behind the write
+    log_offset: int = 0  # of the log, behind the write
     acknowledged_ms: float | None = None
 
 
@@ -135,7 +135,7 @@ class Machine:
                 lambda: scheduler.now_ms,
                 start_sync=start_sync,
             )
-            identity.begin(self._store.position, rng.randbytes)
+            identity.begin(self._store.log_offset, rng.randbytes)
         except StorageError as error:
             raise Violation(f"the node does not start: {error}") from error
         self._store.set_live_buckets({row_key[:BUCKET_BYTES] for _, row_key in ROWS}, (), [])
@@ -160,15 +160,15 @@ class Machine:
             writes.append(write)
             store.put(slot, row_key, old[:8], write.record)
             chunks.append(encode_chunk([slot], [row_key], [old[:8]], [write.record]))
-        position = store.append(chunks)
+        log_offset = store.append(chunks)
         # The rule of core/turn_end.py, which the simulator tests with whole nodes.
         for write in writes:
-            write.position = position if store.awaited >= position or write.is_awaited else 0
+            write.log_offset = log_offset if store.awaited >= log_offset or write.is_awaited else 0
             if write.is_awaited:
                 store.sync_soon()
         self._waiting += writes
         for write in self._waiting:
-            if write.position <= store.synced:
+            if write.log_offset <= store.synced:
                 write.acknowledged_ms = scheduler.now_ms
                 self._counts["acknowledged writes"] += 1
         self._waiting = [write for write in self._waiting if write.acknowledged_ms is None]

@@ -446,7 +446,7 @@ def _engine_file(pattern: str, incarnation: int) -> Decoder:
 
     def read(directory: Path) -> bool:
         with closing(engines.Engines(directory, read_only=True)) as engine:
-            _present(engine.position)  # the manifest has lost the flush: the commit log has it, or shows the gap
+            _present(engine.log_offset)  # the manifest has lost the flush: the commit log has it, or shows the gap
             pairs = zip(read_each(engine, list(rows)), rows.values(), strict=True)
             return (
                 all(record in (None, right) for record, right in pairs) and dict(engine.scan(b"", b"\x80", 999)) == rows

@@ -60,7 +60,7 @@ class DictIngestion:
 
     def commit(self, batch, in_haste):
         store, stored, others = self.store, [], {}
-        store.position += 1
+        store.log_offset += 1
         store.on_batch(batch, in_haste)
         if store.failed:
             raise LogFailed
@@ -96,7 +96,7 @@ class DictStore:
         self.log: list[bytes] = []
         self.sync_mode = "periodic"
         self.sync_ms = 0.0
-        self.position = 0
+        self.log_offset = 0
         self.written = self.removed_members = 0
         self.budget = Budget()
         self.synced = 0
@@ -119,7 +119,7 @@ class DictStore:
 
     @property
     def awaited(self) -> int:
-        return self.position if self.sync_mode == "batch" else 0
+        return self.log_offset if self.sync_mode == "batch" else 0
 
     @property
     def is_full(self):
@@ -214,8 +214,8 @@ class DictStore:
             self.failed, self.failure = True, "the disk is full; free some space"
             raise LogFailed
         self.log.extend(chunks)
-        self.position += sum(map(len, chunks))
-        return self.position
+        self.log_offset += sum(map(len, chunks))
+        return self.log_offset
 
     def sync_soon(self) -> None:
         if self.sync_mode != "batch":  # There, the test says when a sync ends.
@@ -430,7 +430,7 @@ class DictStore:
             then()
 
     def sync(self) -> None:
-        self.synced = self.position
+        self.synced = self.log_offset
 
 
 class Heard(Sink):

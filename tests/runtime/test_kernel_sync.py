@@ -32,11 +32,11 @@ class Logging:
         self.worker.drain()
 
     def write(self, is_awaited=True):
-        position = self.store.append([encode_chunk([], [], [], [])])
+        log_offset = self.store.append([encode_chunk([], [], [], [])])
         if is_awaited:
             self.store.sync_soon()
         self.store.end_turn()
-        return position
+        return log_offset
 
     def close_syncs(self):
         self.loop.run_until_complete(self.syncs.close())
@@ -62,17 +62,17 @@ def test_a_sync_covers_what_was_written_before_it_began(node, is_awaited):
 
 
 def test_a_worker_runs_a_sync_that_nobody_waits_for(node):
-    position = node.write(is_awaited=False)
+    log_offset = node.write(is_awaited=False)
     node.worker.drain()
-    assert node.store.synced == position
+    assert node.store.synced == log_offset
 
 
 def test_a_worker_runs_the_syncs_after_the_close(node):
     node.write()
     node.close_syncs()
-    position = node.write()
+    log_offset = node.write()
     node.worker.drain()
-    assert node.store.synced == position
+    assert node.store.synced == log_offset
 
 
 @pytest.mark.parametrize("missing", ["io_setup", "io_submit", "all"])
@@ -80,9 +80,9 @@ def test_a_worker_runs_the_syncs_that_the_system_refuses(node, missing, monkeypa
     calls = {name: each._replace(**{missing: -1}) for name, each in kernel_sync._CALLS.items() if missing != "all"}
     monkeypatch.setattr(kernel_sync, "_CALLS", calls)
     for _ in range(2):
-        position = node.write()
+        log_offset = node.write()
         node.worker.drain()
-        assert node.store.synced == position and not node.store.failed
+        assert node.store.synced == log_offset and not node.store.failed
 
 
 def test_a_slow_sync_is_noticed(node, monkeypatch):

@@ -74,9 +74,9 @@ WITH_FEW_ADDRESSES = """
 import pathlib, resource, sys
 from ringwise.storage.engines.btree import BtreeEngine
 resource.setrlimit(resource.RLIMIT_AS, (2 << 30, 2 << 30))
-for position in (1, 2):
+for log_offset in (1, 2):
     engine = BtreeEngine(pathlib.Path(sys.argv[1]))
-    engine.write([(b"12345678%d" % position, b"record")], position)
+    engine.write([(b"12345678%d" % log_offset, b"record")], log_offset)
     heap = bytes(1 << 30)
     print(*engine.get_many([b"123456781"]))
     del heap

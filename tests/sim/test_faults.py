@@ -286,7 +286,7 @@ def acknowledged_before_it_is_logged(patch: Patch) -> None:
 
 
 def acknowledged_before_it_is_synced(patch: Patch) -> None:
-    patch.setattr(Store, "synced", property(lambda self: self.position))
+    patch.setattr(Store, "synced", property(lambda self: self.log_offset))
 
 
 def key_on_disk_taken_for_absent(patch: Patch) -> None:
@@ -606,15 +606,15 @@ def log_cut_below_what_is_synced(patch: Patch) -> None:
 
 def sync_covers_later_writes(patch: Patch) -> None:
     done = CommitLog._sync_done
-    patch.setattr(CommitLog, "_sync_done", lambda self, _position, *rest: done(self, self.position, *rest))
+    patch.setattr(CommitLog, "_sync_done", lambda self, _offset, *rest: done(self, self.offset, *rest))
 
 
 def failed_sync_repeated(patch: Patch) -> None:
     """S3: the second sync succeeds, without the data that the first one lost."""
     done = CommitLog._sync_done
 
-    def again(self: CommitLog, position: int, rotated: Any, result: BaseException | None) -> None:
-        done(self, position, rotated, None if isinstance(result, OSError) else result)
+    def again(self: CommitLog, offset: int, rotated: Any, result: BaseException | None) -> None:
+        done(self, offset, rotated, None if isinstance(result, OSError) else result)
 
     patch.setattr(CommitLog, "_sync_done", again)
 

@@ -18,4 +18,4 @@ def test_flushes_and_a_new_file_do_not_change_a_snapshot_that_has_begun(tmp_path
         assert engine.file_bytes < 500_000
         other_thread.submit(finish).result()
     with closing(BtreeEngine(tmp_path / "snapshot", read_only=True)) as snapshot:
-        assert snapshot.position == 1 and snapshot.get_many([key for key, _ in rows]) == [each for _, each in rows]
+        assert snapshot.log_offset == 1 and snapshot.get_many([key for key, _ in rows]) == [each for _, each in rows]

@@ -33,7 +33,7 @@ def test_appended_chunks_are_replayed_in_order() -> None:
     assert len([name for name in disk.names() if disk.files[name]]) > 3
     again, _, replayed = open_log(disk)
     assert replayed == payloads
-    assert again.position == log.position
+    assert again.offset == log.offset
 
 
 def test_an_append_is_one_write() -> None:
@@ -53,12 +53,12 @@ def test_a_restart_replays_only_what_the_engine_lacks() -> None:
     again, _, replayed = open_log(disk, flushed=first)
     assert replayed == [b"second"]
     third = again.append([b"third"])
-    assert third > log.position
+    assert third > log.offset
     _, _, replayed = open_log(disk, flushed=first)
     assert replayed == [b"second", b"third"]
 
 
-def test_a_lost_log_continues_at_the_position_of_the_engine() -> None:
+def test_a_lost_log_continues_at_the_offset_of_the_engine() -> None:
     """In sync mode `off`, a flush may be durable before the log below it. Then the power fails."""
     disk = MemoryDisk()
     log, _, _ = open_log(disk)
@@ -66,12 +66,12 @@ def test_a_lost_log_continues_at_the_position_of_the_engine() -> None:
     flushed = log.append([b"b"])
     disk.lose_power(dict.fromkeys(disk.files, 0))
     again, worker, replayed = open_log(disk, flushed)
-    assert (replayed, again.position) == ([], flushed)
+    assert (replayed, again.offset) == ([], flushed)
     again.append([b"c"])
     worker.drain()
     third, _, replayed = open_log(disk, flushed)
     assert replayed == [b"c"]
-    assert third.position == again.position
+    assert third.offset == again.offset
 
 
 @given(st.data())
@@ -101,15 +101,15 @@ def test_after_a_power_failure_the_log_has_all_synced_writes(data: st.DataObject
             elif step == "c":
                 flushed = data.draw(st.sampled_from([end for end in ends if flushed <= end <= log.synced] or [flushed]))
                 log.cut(flushed)
-            assert durable <= log.synced <= log.position
+            assert durable <= log.synced <= log.offset
             durable = log.synced
         unsynced = {name: data.draw(st.integers(0, size), label=name) for name, size in disk.unsynced().items()}
         disk.lose_power(unsynced)
         log, _, replayed = open_log(disk, flushed)
-        assert log.position >= durable
-        kept_ends = [end for end in ends if end <= log.position]
-        assert kept_ends[-1] == log.position
-        assert replayed == [p for p, end in zip(expected, ends[1:], strict=True) if flushed < end <= log.position]
+        assert log.offset >= durable
+        kept_ends = [end for end in ends if end <= log.offset]
+        assert kept_ends[-1] == log.offset
+        assert replayed == [p for p, end in zip(expected, ends[1:], strict=True) if flushed < end <= log.offset]
         del ends[len(kept_ends) :], expected[len(kept_ends) - 1 :]
 
 
@@ -118,14 +118,14 @@ def test_garbage_behind_the_end_is_cut(garbage: bytes, data: st.DataObject) -> N
     disk = MemoryDisk()
     log, _, _ = open_log(disk)
     log.append([b"kept"])
-    last = header(b"torn off", log.position, 0) + b"torn off"
+    last = header(b"torn off", log.offset, 0) + b"torn off"
     name = disk.names()[0]
     disk.files[name] += last[: data.draw(st.integers(0, len(last) - 1))] + garbage
     written = len(disk.files[name])
     again, _, replayed = open_log(disk)
     assert replayed == [b"kept"]
-    assert again.recovery.torn_bytes == written - log.position
-    assert len(disk.files[name]) == log.position
+    assert again.recovery.torn_bytes == written - log.offset
+    assert len(disk.files[name]) == log.offset
 
 
 @pytest.mark.parametrize("offset", [0, 5, 12, 20, HEADER_BYTES, HEADER_BYTES + 3])
@@ -167,7 +167,7 @@ def test_a_missing_segment_stops_the_start() -> None:
         open_log(disk)
 
 
-def test_damage_below_the_position_of_the_engine_is_ignored() -> None:
+def test_damage_below_the_offset_of_the_engine_is_ignored() -> None:
     disk = MemoryDisk()
     log, worker, _ = open_log(disk)
     flushed = log.append([b"first"])
@@ -209,7 +209,7 @@ def test_a_full_disk_stops_writing_until_there_is_room_and_nothing_is_missing_th
     log.append([b"after"])
     log.sync()
     worker.drain()
-    assert log.synced == log.position
+    assert log.synced == log.offset
     assert open_log(disk)[2] == [b"first", b"whole", b"in part", b"meanwhile", b"after"]
 
 
@@ -295,7 +295,7 @@ def test_a_full_segment_is_synced_in_every_mode() -> None:
     assert log.synced == end
 
 
-def test_whole_segments_below_the_flushed_position_are_removed() -> None:
+def test_whole_segments_below_the_flushed_offset_are_removed() -> None:
     disk = MemoryDisk()
     log, worker, _ = open_log(disk)
     worker.drain()
@@ -309,12 +309,12 @@ def test_whole_segments_below_the_flushed_position_are_removed() -> None:
     assert len(open_log(disk, ends[3])[2]) == 4
 
 
-@pytest.mark.parametrize(("position", "synced"), [(0, 0), (HEADER_BYTES + 3, 0), (9_000, 9_000)])
-def test_an_entry_in_the_value_of_a_torn_write_is_ignored(position: int, synced: int) -> None:
+@pytest.mark.parametrize(("offset", "synced"), [(0, 0), (HEADER_BYTES + 3, 0), (9_000, 9_000)])
+def test_an_entry_in_the_value_of_a_torn_write_is_ignored(offset: int, synced: int) -> None:
     disk = MemoryDisk()
     log, _, _ = open_log(disk)
     end = log.append([b"one"])
-    log.append([header(b"forged", position, synced) + b"forged, and more"])
+    log.append([header(b"forged", offset, synced) + b"forged, and more"])
     del disk.files["commit-0000000001.log"][-1]
     log, _, replayed = open_log(disk)
-    assert replayed == [b"one"] and log.position == end
+    assert replayed == [b"one"] and log.offset == end

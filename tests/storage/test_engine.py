@@ -55,21 +55,21 @@ def now_and_reopened(engine: Engine, reopen: Open) -> Iterator[Engine]:
     yield reopen()
 
 
-def test_an_engine_begins_empty_at_position_0(reopen: Open) -> None:
+def test_an_engine_begins_empty_at_offset_0(reopen: Open) -> None:
     engine = reopen()
-    assert (engine.empty(), engine.position, engine.stamp) == (True, 0, 0)
+    assert (engine.empty(), engine.log_offset, engine.stamp) == (True, 0, 0)
     assert engine.get_many([b"a", b"b"]) == [b"", b""]
     assert engine.get_many([]) == []
     assert reopen().empty()
 
 
-def test_a_flush_is_durable_with_its_position(reopen: Open) -> None:
+def test_a_flush_is_durable_with_its_offset(reopen: Open) -> None:
     engine = reopen()
     records = {storage_key(*row(n)): b"record %d" % n for n in range(100)}
-    flush(engine, records, position=77, stamp=1 << 63)
+    flush(engine, records, log_offset=77, stamp=1 << 63)
     for current in now_and_reopened(engine, reopen):
         assert current.get_many([*records, b"no"]) == [*records.values(), b""]
-        assert (current.position, current.stamp, current.empty(), current.busy()) == (77, 1 << 63, False, False)
+        assert (current.log_offset, current.stamp, current.empty(), current.busy()) == (77, 1 << 63, False, False)
 
 
 def test_later_flushes_win_key_by_key(reopen: Open) -> None:
@@ -79,7 +79,7 @@ def test_later_flushes_win_key_by_key(reopen: Open) -> None:
     flush(engine, {b"\x00c": b"3", b"\x00d": b"3"}, 3)
     for current in now_and_reopened(engine, reopen):
         assert current.get_many([b"\x00a", b"\x00b", b"\x00c", b"\x00d"]) == [b"1", b"2", b"3", b"3"]
-        assert current.position == 3
+        assert current.log_offset == 3
 
 
 def test_an_empty_record_removes_the_key(reopen: Open) -> None:
@@ -91,7 +91,7 @@ def test_an_empty_record_removes_the_key(reopen: Open) -> None:
         assert current.scan(b"", b"\x01", 9) == [(b"\x00b", b"1")]
     flush(reopen(), {b"\x00b": b""}, 3)
     engine = reopen()
-    assert (engine.empty(), engine.position) == (True, 3)
+    assert (engine.empty(), engine.log_offset) == (True, 3)
 
 
 def test_an_unfinished_flush_leaves_no_trace(reopen: Open) -> None:
@@ -105,17 +105,17 @@ def test_an_unfinished_flush_leaves_no_trace(reopen: Open) -> None:
     writer.add([(b"\x00a", b"3")])  # never finished: the process dies
     for current in now_and_reopened(engine, reopen):
         assert current.get_many([b"\x00a", b"\x00b"]) == [b"1", b""]
-        assert current.position == 1
+        assert current.log_offset == 1
     engine = reopen()
     flush(engine, {b"\x00a": b"4"}, 4)
     assert engine.get_many([b"\x00a"]) == [b"4"]
 
 
-def test_a_flush_of_nothing_moves_the_position(reopen: Open) -> None:
+def test_a_flush_of_nothing_moves_the_offset(reopen: Open) -> None:
     engine = reopen()
     flush(engine, {}, 5, 6)
     engine = reopen()
-    assert (engine.position, engine.stamp, engine.empty()) == (5, 6, True)
+    assert (engine.log_offset, engine.stamp, engine.empty()) == (5, 6, True)
 
 
 def test_a_scan_is_ordered_half_open_and_limited(reopen: Open) -> None:
@@ -257,7 +257,7 @@ def test_t5_drop_removes_void_rows_and_no_others(reopen: Open) -> None:
     for current in now_and_reopened(engine, reopen):
         assert current.scan(b"", b"\xff", 9_999) == sorted((remaining | later).items())
         assert current.get_many(list(records)) == [(remaining | later).get(key, b"") for key in records]
-        assert (current.position, current.stamp) == (7, 8)
+        assert (current.log_offset, current.stamp) == (7, 8)
 
 
 # RocksDB alone.
@@ -354,13 +354,13 @@ def test_no_call_waits_for_compactions_that_are_far_behind(tmp_path: Path, monke
     with closing(LsmEngine(tmp_path / "engine")) as engine:
         flush(engine, {}, 1)
         flush(engine, records, 1)
-        for position in range(2, 42):
-            flush(engine, {storage_key(position, void.row_key(b"k")): b"void"}, position)
+        for log_offset in range(2, 42):
+            flush(engine, {storage_key(log_offset, void.row_key(b"k")): b"void"}, log_offset)
         assert engine.drop([(void.prefix, BUCKET.prefix)], 0, SLOTS) == 40
         engine.snapshot(tmp_path / "snapshot")
         assert engine._db.property_int_value("rocksdb.num-files-at-level0") > 20, "the compaction has ended"
     with closing(LsmEngine(tmp_path / "snapshot", read_only=True)) as snapshot:
-        assert (snapshot.scan(b"", b"\xff", 999), snapshot.position) == (sorted(records.items()), 41)
+        assert (snapshot.scan(b"", b"\xff", 999), snapshot.log_offset) == (sorted(records.items()), 41)
         assert len(list(tmp_path.glob("snapshot/*.sst"))) == len(snapshot._db.live_files())
 
 
@@ -382,7 +382,7 @@ def test_a_snapshot_is_whole_although_a_compaction_ends_meanwhile(
         monkeypatch.setattr(os, "link", link_and_compact)
         engine.snapshot(tmp_path / "snapshot")
     with closing(LsmEngine(tmp_path / "snapshot", read_only=True)) as snapshot:
-        assert (snapshot.scan(b"", b"\xff", 999), snapshot.position) == (sorted(records.items()), 3)
+        assert (snapshot.scan(b"", b"\xff", 999), snapshot.log_offset) == (sorted(records.items()), 3)
 
 
 def test_a_walk_does_not_fill_the_block_cache(tmp_path: Path) -> None:
@@ -458,10 +458,10 @@ def test_a_rocksdb_of_another_program_is_refused(tmp_path: Path) -> None:
 
 def test_the_blocks_of_deleted_sstables_leave_the_cache(tmp_path):
     engine, sizes = LsmEngine(tmp_path / "engine"), []
-    for position in range(1, 6):
+    for log_offset in range(1, 6):
         writer = engine.flush()
         writer.add([(b"\0\0key%06d" % number, b"v" * 100) for number in range(4_000)])
-        writer.finish(position, position)
+        writer.finish(log_offset, log_offset)
         engine.reclaim()
         sizes.append(engine.cache_bytes)
     engine.close()

@@ -239,10 +239,10 @@ def test_a_checkpoint_comes_by_itself(tmp_path: Path, engine: str) -> None:
     with closing(Machine(tmp_path, engine)) as machine:
         machine.put(b"k", b"v")
         machine.tick()
-        assert not machine.engine.position
+        assert not machine.engine.log_offset
         machine.time_ms += CHECKPOINT_MS
         machine.tick()
-        assert machine.engine.position == machine.store.position
+        assert machine.engine.log_offset == machine.store.log_offset
 
 
 # -- btree
@@ -308,7 +308,7 @@ def test_the_b_tree_uses_the_pages_of_dropped_rows_again(tmp_path: Path) -> None
             bucket = BucketIncarnation(20, BTREE.incarnation + flushes)
             engines.drop([(LSM.prefix, bucket.prefix)], 0, ALL_SLOTS)
             flush(engines, {stored(bucket, b"%d" % number): session(number) for number in range(5000)}, flushes + 1)
-            assert engines.btree is not None and engines.btree.count() == 5002, "with position and one dictionary"
+            assert engines.btree is not None and engines.btree.count() == 5002, "with the log offset and one dictionary"
             sizes.append(engines.btree.file_bytes)
     assert sizes[-1] < 2.5 * sizes[0]
 
@@ -321,7 +321,7 @@ def test_the_b_tree_gives_free_pages_back_unless_it_is_written_meanwhile(tmp_pat
 
         def write(records):
             model.update(records)
-            flush(engines, records, engines.position + 1)
+            flush(engines, records, engines.log_offset + 1)
 
         def written(_path):
             monkeypatch.undo()

@@ -47,7 +47,7 @@ def test_a_start_takes_a_removed_sstable_from_the_staged_files(tmp_path: Path, r
     manifest_in(path).write_bytes(manifest_in(path).read_bytes() + torn_end)
     for read_only in True, False:
         with closing(LsmEngine(path, read_only=read_only)) as engine:
-            assert engine.position == 2 and engine.get_many([KEPT, DELETED]) == [b"new", b""]
+            assert engine.log_offset == 2 and engine.get_many([KEPT, DELETED]) == [b"new", b""]
         assert len(list(path.glob("staging/*"))) == (2 if read_only else 0)
 
 
@@ -66,8 +66,8 @@ def test_a_stopped_rocksdb_holds_no_flush_back_and_keeps_its_dropped_ranges(tmp_
     void = [(bytes(6), bytes(5) + b"\1")]
     other = bytes([0, 3]) + b"\1" * 16
     with closing(LsmEngine(tmp_path)) as engine:
-        for position in 1, 2:
-            flush(engine, {DELETED: b"void"}, position)
+        for log_offset in 1, 2:
+            flush(engine, {DELETED: b"void"}, log_offset)
         assert engine.busy() and engine.drop(void, 0, 128)
         # RocksDB stops because it cannot create its next SSTable.
         last = max(int(file.stem) for file in tmp_path.glob("[0-9]*"))

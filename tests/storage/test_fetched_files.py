@@ -25,11 +25,11 @@ def snapshot(tmp_path, monkeypatch):
     monkeypatch.setattr("ringwise.storage.engines.lsm_writers._RANGE_BYTES_MIN", 0)
     flushes = [[(key_in(slot), b"%d" % slot) for slot in range(first, first + 10)] for first in range(0, 40, 10)]
     with closing(Engines(tmp_path / "data")) as engine:
-        for position, rows in enumerate([*flushes, [(key_in(15), b"")]], 1):
+        for log_offset, rows in enumerate([*flushes, [(key_in(15), b"")]], 1):
             writer = engine.flush()
             writer.add(rows)
             writer.add([(SUMMARY_KEYS + bytes(8), b"summary")])
-            writer.finish(position, 0)
+            writer.finish(log_offset, 0)
         engine.begin_snapshot(tmp_path / "snapshot")()
     return tmp_path / "snapshot"
 

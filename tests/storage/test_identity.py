@@ -130,7 +130,7 @@ def test_a_log_that_was_deleted_is_told_from_one_that_is_empty(cleanly: bool) ->
         run.check_log()
         log = CommitLog(disk, worker, 0, lambda _: None, lambda _: None, 1_000)
         worker.drain()
-        run.begin(log.position, draw)
+        run.begin(log.offset, draw)
         if life == 3:
             log.append([b"a write"])
         if cleanly:
@@ -182,7 +182,7 @@ def test_the_newest_segment_with_writes_is_missed_after_a_crash(idle_starts: int
         run.check_log()
         log = CommitLog(disk, worker, 0, lambda _: None, lambda _: None, 1_000)
         worker.drain()
-        run.begin(log.position, draw)
+        run.begin(log.offset, draw)
         return log
 
     start().append([b"one"])

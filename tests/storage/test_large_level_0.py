@@ -38,13 +38,13 @@ class Volume:
     def _write(self):
         rng, keys = random.Random(0), []
         with closing(LsmEngine(self.path)) as engine:
-            for position in range(1, FLUSHES + 1):
-                rows = {key: rng.choice([b"", b"%d" % position]) for key in rng.sample(keys, min(len(keys), 10))}
+            for log_offset in range(1, FLUSHES + 1):
+                rows = {key: rng.choice([b"", b"%d" % log_offset]) for key in rng.sample(keys, min(len(keys), 10))}
                 rows |= {b"\0" + rng.randbytes(15): rng.randbytes(4_000) for _ in range(25)}
-                flush(engine, rows, position, slice_=99)
+                flush(engine, rows, log_offset, slice_=99)
                 self.rows |= rows
                 keys = list(self.rows)
-                if position == 2:  # A flush of RocksDB's own writes this deletion of a range.
+                if log_offset == 2:  # A flush of RocksDB's own writes this deletion of a range.
                     assert engine.drop([(b"", b"\xff")], 10, 30)
                     self.rows |= {key: b"" for key in keys if 10 <= key[1] < 30}
 
@@ -68,7 +68,7 @@ class Volume:
     def check(self, engine):
         assert engine.scan(b"", b"\xff", 9999) == sorted((key, row) for key, row in self.rows.items() if row)
         assert engine.get_many(list(self.rows)) == list(self.rows.values())
-        assert engine.position == FLUSHES
+        assert engine.log_offset == FLUSHES
 
 
 @pytest.fixture

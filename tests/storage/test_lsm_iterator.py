@@ -33,8 +33,8 @@ def fill(engine):
     engine.reclaim()
     removed = dict.fromkeys(KEYS[1_000:3_000], b"")
     changed = {key: chance.randbytes(chance.choice([9, 900, 9_000])) for key in chance.sample(KEYS[500:], 500)}
-    for position, changes in enumerate([changed, removed], 2):
-        flush(engine, changes, position, slice_=500)
+    for log_offset, changes in enumerate([changed, removed], 2):
+        flush(engine, changes, log_offset, slice_=500)
     return [pair for pair in (records | changed | removed).items() if pair[1]]
 
 

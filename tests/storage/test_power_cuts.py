@@ -17,7 +17,7 @@ from ringwise.storage.store import Store
 
 # The sync mode, a function, a part of its source, and the replacement.
 FAULTS: dict[str, tuple[SyncMode, Any, str, str, str]] = {
-    "a sync covers later writes": ("batch", CommitLog, "_sync_done", "= position", "= self.position"),
+    "a sync covers later writes": ("batch", CommitLog, "_sync_done", "= offset", "= self.offset"),
     "a full segment is not synced": ("batch", CommitLog, "sync", "[*full_files, self._file]", "[self._file]"),
     "the log is cut too far": ("batch", CommitLog, "cut", "[1][1] <= flushed", "[0][1] <= flushed"),
     "a start does not sync": ("batch", commitlog, "read_log", "file.sync()", "pass"),

@@ -47,7 +47,7 @@ def test_the_log_is_freed_before_it_takes_the_room(machine):
 
 
 def test_a_flush_keeps_its_reserve_until_it_has_ended(machine, monkeypatch):
-    """The engine has the new position as soon as the journal is durable, while the B-tree has yet to grow."""
+    """The engine has the new offset as soon as the journal is durable, while the B-tree has yet to grow."""
     store, flushed, seen = machine.store, machine.store._flushed, []
     monkeypatch.setattr(store, "_flushed", lambda *outcome: (seen.append(store.flush_bytes), flushed(*outcome)))
     before = store.flush_bytes
@@ -125,8 +125,8 @@ def test_the_reserve_follows_the_files_and_not_the_limit_of_the_memtable(tmp_pat
 
 def test_files_that_a_snapshot_shares_count_until_they_are_rewritten(tmp_path):
     with closing(Engines(tmp_path / "data")) as engine:
-        for position in 1, 2:
-            flush(engine, scattered(random.Random(position), 10), position)
+        for log_offset in 1, 2:
+            flush(engine, scattered(random.Random(log_offset), 10), log_offset)
         assert engine.linked_bytes() == 0
         engine.begin_snapshot(tmp_path / "snapshot")()
         assert engine.linked_bytes() == engine.table_bytes
@@ -148,10 +148,10 @@ def test_compactions_stay_within_their_room(tmp_path):
     """A flush that follows a full compaction overlaps everything, and nothing lies between it and the last level."""
     rng, room_bytes, records = random.Random(0), 2 * MEGABYTE, {}
     with closing(Engines(tmp_path, room_bytes=room_bytes)) as engine:
-        for position in range(1, 15):
+        for log_offset in range(1, 15):
             records |= (written := scattered(rng, 25))
-            flush(engine, written, position)
-            if position % 2 == 0:
+            flush(engine, written, log_offset)
+            if log_offset % 2 == 0:
                 engine.reclaim()
         assert engine.reserve_bytes == room_bytes < engine.table_bytes
         assert engine.get_many(list(records)) == list(records.values())
@@ -211,8 +211,8 @@ def test_a_compaction_first_divides_a_flush_that_has_landed_on_the_last_level(tm
 def test_large_files_from_before_raise_the_reserve_until_there_is_room_to_divide_them(tmp_path, monkeypatch):
     rng, room_bytes, usage = random.Random(0), MEGABYTE, shutil.disk_usage(tmp_path)
     with closing(Engines(tmp_path)) as engine:
-        for position in range(1, 4):
-            flush(engine, scattered(rng, 100), position)
+        for log_offset in range(1, 4):
+            flush(engine, scattered(rng, 100), log_offset)
     with monkeypatch.context() as patch:
         patch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=MEGABYTE))
         engine = Engines(tmp_path, room_bytes=room_bytes)
@@ -232,7 +232,7 @@ def test_removals_lower_the_reserve_of_a_btree_until_their_room_is_used_again(
     monkeypatch.setattr(btree, "TRANSACTION_ROWS", count // 20)
 
     def write(engine, keys, size):
-        engine.write([(key, rng.randbytes(size)) for key in keys], engine.position + 1)
+        engine.write([(key, rng.randbytes(size)) for key in keys], engine.log_offset + 1)
 
     keys = [b"\0\0" + bytes(8) + rng.randbytes(8) for _ in range(count + count // 2)]
     with closing(BtreeEngine(tmp_path)) as engine:
@@ -252,6 +252,6 @@ def test_changes_all_over_a_small_btree_do_not_copy_it(tmp_path):
     with closing(BtreeEngine(tmp_path)) as engine:
         engine.write([(key, rng.randbytes(600)) for key in sorted(keys)], 1)
         file_bytes = engine.file_bytes
-        for position, record in enumerate((b"tombstone", b""), 2):
-            engine.write([(key, record) for key in sorted(keys[::2])], position)
+        for log_offset, record in enumerate((b"tombstone", b""), 2):
+            engine.write([(key, record) for key in sorted(keys[::2])], log_offset)
         assert engine.file_bytes < 1.5 * file_bytes

@@ -53,7 +53,7 @@ def random_payloads(rng):
 
 def shift(rng, data, last):
     """Removes or inserts bytes before the offset `last`, often at the borders of entries."""
-    borders = [entry.offset for entry in read_entries(bytes(data), "") if entry.offset < last] + [last]
+    borders = [entry.file_offset for entry in read_entries(bytes(data), "") if entry.file_offset < last] + [last]
     start = rng.choice((rng.choice(borders[:-1]), rng.randrange(last)))
     end = rng.choice((start + 1, rng.randint(start + 1, last), rng.choice([at for at in borders if at > start])))
     inserted = rng.choice((rng.randbytes(end - start), bytes(end - start), data[start:end]))
@@ -116,7 +116,7 @@ def test_a_cut_within_a_large_entry_is_reported_although_the_rest_of_the_log_wou
 
 
 @pytest.mark.parametrize("size", [7, HEADER_BYTES + 20])
-def test_a_cut_that_is_below_the_position_of_the_engine_loses_nothing(size):
+def test_a_cut_that_is_below_the_offset_of_the_engine_loses_nothing(size):
     payloads = [b"%020d" % number for number in range(8)]
     disk = written(payloads)
     del disk.files[FIRST][HEADER_BYTES + 20 : HEADER_BYTES + 20 + size]

@@ -242,12 +242,12 @@ def test_s5_a_frozen_memtable_counts_as_unflushed_until_the_engine_has_it():
 
 def test_overwritten_keys_are_flushed_before_the_replay_gets_long() -> None:
     machine = Machine(StoreConfig(memtable_bytes=2_000, cache_bytes=1_000))
-    while machine.store.position < 3 * 2_000:
+    while machine.store.log_offset < 3 * 2_000:
         machine.write(1, b"x" * 100)
         assert not machine.store.background(0.0) and not machine.store.overloaded
     while not machine.store.background(0.0):
         machine.write(1, b"x" * 100)
-        assert machine.store.position < 4 * 2_000
+        assert machine.store.log_offset < 4 * 2_000
     machine.flush()
     assert machine.medium.flushes == 1
 
@@ -387,7 +387,7 @@ def test_after_a_failed_sync_only_a_restart_helps(machine: Machine) -> None:
 def test_s3_batch_syncs_several_turns_at_once(machine: Machine) -> None:
     machine.worker.drain()
     machine.write(1, b"a")
-    first = machine.store.position
+    first = machine.store.log_offset
     machine.store.end_turn()
     for n in range(5):
         machine.write(n, b"b")
@@ -396,7 +396,7 @@ def test_s3_batch_syncs_several_turns_at_once(machine: Machine) -> None:
     assert (machine.store.synced, machine.disk.syncs) == (first, 1)
     machine.store.end_turn()
     machine.worker.drain()
-    assert (machine.store.synced, machine.disk.syncs) == (machine.store.position, 2)
+    assert (machine.store.synced, machine.disk.syncs) == (machine.store.log_offset, 2)
 
 
 def test_s3_periodic_syncs_once_a_second_and_off_never() -> None:
@@ -449,11 +449,11 @@ def test_s3_while_a_periodic_sync_takes_too_long_writes_wait_for_the_disk() -> N
         assert (machine.store.awaited > machine.store.synced) is waits
     machine.write(2, b"b")
     machine.worker.drain()
-    assert machine.store.synced < machine.store.position
+    assert machine.store.synced < machine.store.log_offset
     machine.store.end_turn()
     assert machine.store.awaited <= machine.store.synced
     machine.worker.drain()
-    assert machine.store.synced == machine.store.position
+    assert machine.store.synced == machine.store.log_offset
 
 
 def test_a_clean_stop_syncs_and_a_failed_one_says_so(machine: Machine) -> None:
@@ -462,7 +462,7 @@ def test_a_clean_stop_syncs_and_a_failed_one_says_so(machine: Machine) -> None:
     end = machine.store.close()
     assert sum(machine.disk.unsynced().values()) == 0
     machine.open()
-    assert machine.store.position == end
+    assert machine.store.log_offset == end
     machine.worker.drain()
     machine.disk.fail_sync = True
     machine.write(1, b"b")

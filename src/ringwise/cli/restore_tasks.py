@@ -62,14 +62,14 @@ class NewCluster:
         name = task.name
         return {member for member in task.members(self.owners) if name not in notes[member]}
 
-    def send(self, member: NodeId, stream: str, position: int, batch: bytes) -> None:
-        """Sends a batch that begins at the byte offset `position` of its stream, and waits until the member has stored it."""
+    def send(self, member: NodeId, stream: str, offset: int, batch: bytes) -> None:
+        """Sends a batch that begins at `offset` of its stream, and waits until the member has stored it."""
         for at in range(0, len(batch), PIECE_BYTES):
-            self.call(member, "ROWS", stream, str(position + at), str(len(batch)), batch[at : at + PIECE_BYTES])
+            self.call(member, "ROWS", stream, str(offset + at), str(len(batch)), batch[at : at + PIECE_BYTES])
 
-    def commit(self, member: NodeId, stream: str, position: int, note: TaskNote) -> None:
+    def commit(self, member: NodeId, stream: str, offset: int, note: TaskNote) -> None:
         """Ends a stream, and waits until the member has its rows and the note on its disk."""
-        self.call(member, "COMMIT", stream, str(position), msgspec.msgpack.encode(note), timeout_s=COMMIT_S)
+        self.call(member, "COMMIT", stream, str(offset), msgspec.msgpack.encode(note), timeout_s=COMMIT_S)
 
     def forget(self, member: NodeId) -> None:
         """Deletes the notes of a member, so that the next run sends it everything again."""
@@ -90,17 +90,17 @@ class _Stream:
         self._member = member
         self._pool = pool
         self._name = secrets.token_hex(8)
-        self._position = 0
+        self._offset = 0
         self._request: Future[None] | None = None
 
     def send(self, batch: bytes) -> None:
         self.wait()
-        self._request = self._pool.submit(self._cluster.send, self._member, self._name, self._position, batch)
-        self._position += len(batch)
+        self._request = self._pool.submit(self._cluster.send, self._member, self._name, self._offset, batch)
+        self._offset += len(batch)
 
     def commit(self, note: TaskNote) -> None:
         self.wait()
-        self._request = self._pool.submit(self._cluster.commit, self._member, self._name, self._position, note)
+        self._request = self._pool.submit(self._cluster.commit, self._member, self._name, self._offset, note)
 
     def wait(self) -> None:
         """Waits for the last request, and raises its CallError."""

@@ -22,9 +22,9 @@ Replies: TypeAlias = list[tuple[Link, WriteReply | ReadReply]]  # to other coord
 
 
 class _Unsynced(NamedTuple):
-    """The acknowledgements that rely on the log up to `position`."""
+    """The acknowledgements that rely on the log up to `log_offset`."""
 
-    position: int
+    log_offset: int
     writes: list[WriteBatch]  # of this node as a coordinator
     replies: Replies
 
@@ -105,7 +105,7 @@ class Acknowledgements:
             self._write_quorum.count_logged(writes)
 
     def _release_synced(self) -> None:
-        while self._unsynced and self._unsynced[0].position <= self._store.synced:
+        while self._unsynced and self._unsynced[0].log_offset <= self._store.synced:
             self._acknowledge(*self._unsynced.popleft()[1:])
         if self._store.failed:
             self._refuse_all()

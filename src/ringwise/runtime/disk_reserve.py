@@ -52,7 +52,7 @@ def compaction_room(settings: Settings) -> int | None:
 class _Measurement(NamedTuple):
     own: Space
     compaction_bytes: int  # To rewrite all files needs so much free space.
-    position: int  # The log ended here when the measurement began.
+    log_offset: int  # The log ended here when the measurement began.
     erasures: int  # So many erasures of flushed data had ended then.
     took_s: float  # This is processor time.
 
@@ -97,11 +97,11 @@ class ReserveWatch:
         store = self._store
         neighbours = self._disks.with_neighbours(Space(0, 0, 0))
         return partial(
-            self._measure, store.flush_bytes, store.log_bytes, neighbours, store.position, self._flushed.erasures
+            self._measure, store.flush_bytes, store.log_bytes, neighbours, store.log_offset, self._flushed.erasures
         )
 
     def _measure(
-        self, flush_bytes: int, log_bytes: int, neighbours: Space, position: int, erasures: int
+        self, flush_bytes: int, log_bytes: int, neighbours: Space, log_offset: int, erasures: int
     ) -> _Measurement:
         began_s = time.thread_time()
         engine = self._engine
@@ -118,7 +118,7 @@ class ReserveWatch:
         compaction -= engine.lsm.margin_bytes
         if shared.level(FULL) != AMPLE:
             compaction += engine.linked_bytes()
-        return _Measurement(own, compaction, position, erasures, time.thread_time() - began_s)
+        return _Measurement(own, compaction, log_offset, erasures, time.thread_time() - began_s)
 
     def _measure_exactly(self) -> tuple[int, int]:
         """Returns the free bytes, and those that running flushes and compactions have written. It may wait for the disk."""
@@ -156,7 +156,7 @@ class ReserveWatch:
         store = self._store
         disks = self._disks
         free, reserve, stored = last.own
-        logged = store.position - last.position
+        logged = store.log_offset - last.log_offset
         own = Space(max(0, free - logged), reserve + store.flush_factor * logged, stored + logged)
         disks.measured(self._volume, own, self._was_erased_since(last) or self._flushed.takes_space)
         store.make_room(disks.space, disks.level, last.compaction_bytes)

@@ -85,7 +85,7 @@ class NodeJobs:
         self._when_cut: list[Callable[[], None]] = []
         self._snapshot: Path | None = None  # the last one that was begun
         self._is_verified = False
-        self._verified: tuple[Job, int] | None = None  # the last verification, and the log position at its start
+        self._verified: tuple[Job, int] | None = None  # the last verification, and the log offset at its start
         self._finished_s = math.inf  # when that snapshot began to count
         self._outgoing = data_dir.absolute() / OUTGOING
         self._staged: tuple[str, dict[str, Path], asyncio.TimerHandle] | None = None  # backup, files by name, end
@@ -168,10 +168,10 @@ class NodeJobs:
     def verify(self, document: Document) -> Job:
         """Starts the verification. Commands that share a restore get the same job, unless rows have come in between."""
         job = self.last
-        is_current = job is not None and not job.error and self._verified == (job, self._store.position)
+        is_current = job is not None and not job.error and self._verified == (job, self._store.log_offset)
         if job is None or not (document.restoring and is_current):
             job = self._start("verification", partial(self._verify, document))
-            self._verified = job, self._store.position
+            self._verified = job, self._store.log_offset
         return job
 
     def compact(self) -> Job:

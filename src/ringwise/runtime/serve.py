@@ -252,7 +252,7 @@ class Process:
             start_sync=self._kernel_sync.start,
             conditions=conditions,
         )
-        clean = identity.begin(store.position, secrets.token_bytes)
+        clean = identity.begin(store.log_offset, secrets.token_bytes)
         log.info(
             "recovered",
             records=store.replayed,
@@ -359,7 +359,7 @@ class Process:
         registry.register(NodeMetrics(node, store, engine, turn, server, http, settings.data_dir))
         self._heap = HeapReserve()
         self._pace = Pace()
-        self._logged = store.position
+        self._logged = store.log_offset
         self._set_aside_watch: asyncio.Task[None] | None = None
         self._huge_pages = HugePages(lambda: store.has_large_records)
 
@@ -534,7 +534,7 @@ class Process:
         self._server.resume_suspended()
         self._server.clients.slow_log.next_turn(self._node.now.now_ms)
         logged = self._logged
-        self._logged = self._store.position
+        self._logged = self._store.log_offset
         if self._logged - logged + self._server.unfinished_bytes >= LARGE_BYTES or self._pace.is_timing:
             self._watch_large_values(self._logged - logged)
         topology = self._node.topology

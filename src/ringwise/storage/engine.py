@@ -2,8 +2,8 @@
 
 Only a flush of the memtable writes to it.
 
-The engine has no log of its own (S2). A flush gives it sorted records, and the position up to which they include everything
-in the commit log. Records and position become durable in one step, or not at all. `Engines` (RocksDB and LMDB) and
+The engine has no log of its own (S2). A flush gives it sorted records, and the offset up to which they include everything
+in the commit log. Records and offset become durable in one step, or not at all. `Engines` (RocksDB and LMDB) and
 the simulator's `ModelEngine` implement this interface, and pass the same tests.
 """
 
@@ -49,10 +49,10 @@ class FlushWriter(Protocol):
         all records again to the new one. Raises FlushFailed.
         """
 
-    def finish(self, position: int, stamp: int) -> None:
-        """Makes all added records durable atomically, together with `position` and `stamp`.
+    def finish(self, log_offset: int, stamp: int) -> None:
+        """Makes all added records durable atomically, together with `log_offset` and `stamp`.
 
-        `position` is the offset in the commit log below which the engine now has every write. `stamp` is the greatest
+        `log_offset` is the offset in the commit log below which the engine now has every write. `stamp` is the greatest
         timestamp that the store has seen. Reads may see the records before this method returns, and also after it has failed.
         """
 
@@ -69,8 +69,8 @@ class Engine(Protocol):
     """
 
     @property
-    def position(self) -> int:
-        """Returns the position in the commit log below which the engine has every write. It is 0 in a new engine."""
+    def log_offset(self) -> int:
+        """Returns the offset in the commit log below which the engine has every write. It is 0 in a new engine."""
 
     @property
     def stamp(self) -> int:

@@ -46,9 +46,9 @@ class UnknownFormat(StorageError):
 class LogUnreadable(StorageError):
     """An entry of the commit log has the right checksum, and a content that this version does not know."""
 
-    def __init__(self, name: str, offset: int, reason: BaseException) -> None:
+    def __init__(self, name: str, file_offset: int, reason: BaseException) -> None:
         super().__init__(
-            f"commit log file {name} is intact, but this version cannot read its entry at offset {offset} ({reason}): "
+            f"commit log file {name} is intact, but this version cannot read its entry at offset {file_offset} ({reason}): "
             "keep the directory, and start it with the version that wrote it"
         )
 
@@ -68,9 +68,9 @@ class LogMissing(DataLost):
 class LogDamaged(DataLost):
     """The commit log is damaged in the middle. To cut it there would lose the writes behind the damage (S3)."""
 
-    def __init__(self, name: str, offset: int, position: int) -> None:
+    def __init__(self, name: str, file_offset: int, log_offset: int) -> None:
         super().__init__(
-            f"commit log file {name} is damaged at offset {offset} (position {position}), with later writes behind it"
+            f"commit log file {name} is damaged at offset {file_offset} (position {log_offset}), with later writes behind it"
         )
 
 

@@ -84,7 +84,7 @@ class Identity:
     """The identity of the node that owns a data directory, as the directory's identity file stores it.
 
     The file also has the node's *incarnation*: a random number that is part of the id of each write. The node draws a new
-    incarnation whenever it may have lost writes, so that no new write gets the id of a lost one. A *position* is a byte
+    incarnation whenever it may have lost writes, so that no new write gets the id of a lost one. An *offset* is a byte
     offset in the commit log.
 
     Call `begin` before the process's first write, and `stopped` after its last sync.

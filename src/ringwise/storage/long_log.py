@@ -43,13 +43,13 @@ def shorten_log(disk: OsDisk, open_engine: Callable[[], Engines], writes_pages: 
     if not any(sizes[:-2]) or sum(sizes) <= UNFLUSHED_ROOM_SHARE * disk.free_bytes():
         return
     with closing(open_engine()) as engine:
-        _, segments = read_log(disk, names, engine.position, lambda _: None, repair=False)
+        _, segments = read_log(disk, names, engine.log_offset, lambda _: None, repair=False)
     for (name, _), (_, end) in pairwise(segments):
         if name in names[-2:]:  # These two tell an empty log from a lost one.
             break
         with closing(open_engine()) as engine:  # Each store gets an engine that no other store has used.
             engine.lsm.wait_for_compactions()
-            if engine.position < end:
+            if engine.log_offset < end:
                 flush_segment(disk, name, end, engine, writes_pages)
             disk.remove(name)
             engine.lsm.wait_for_compactions()
@@ -66,8 +66,8 @@ def flush_segment(disk: Disk, name: str, end: int, engine: Engine, writes_pages:
     pin = Fork()  # While it lives, no freed page is deleted. The heads in later segments may need any of them (S10).
     # The clock stands still, so that the store begins no other work.
     store = Store(_OneSegment(disk, name), engine, worker, clock_ms=lambda: 0.0, replayed=pin)
-    if store.position != end:
-        raise FlushFailed(f"{name} ends at position {store.position}, but the next segment begins at {end}")
+    if store.log_offset != end:
+        raise FlushFailed(f"{name} ends at position {store.log_offset}, but the next segment begins at {end}")
     store.writes_pages = writes_pages
     store.checkpoint(lambda: None, results.append)
     while not results and not engine.damage.tables and (store.background(1.0) or worker.jobs):

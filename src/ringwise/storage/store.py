@@ -3,7 +3,7 @@
 Slow work runs in the worker, and long work in slices of `background`.
 
 Invariants
-* What the log has above the engine's position is also in the memtable or the frozen one, at every moment. So no appended write is
+* What the log has above the engine's offset is also in the memtable or the frozen one, at every moment. So no appended write is
   missing after a crash (S2).
 * Ingested rows (bulk/) are in no log. A crash before their flush loses them, with their summaries (T4).
 * There is one flush at a time. While the memtable has more than twice its limit, the store is `overloaded`.
@@ -83,7 +83,7 @@ UNFLUSHED_RESERVE_SHARE = 1 / 16  # They may always grow to this share of its re
 # On a full disk, the files may grow by this share of the reserve between two compactions.
 REWRITES_RESERVE_SHARE = 1 / 6
 BACKGROUND_BYTES = 128 * 1024  # of the log: then the summaries should take up these writes
-NO_POSITION = 1 << 64  # No log gets so far.
+NO_OFFSET = 1 << 64  # No log gets so far.
 
 _NO_ROWS = encode_chunk([], [], [], [])
 
@@ -109,7 +109,7 @@ class Store(Records, StoreLog):
 
     A *turn* is one iteration of the event loop. A *row key* is a client's key behind the prefix of its bucket. The
     *summaries* are the Merkle tree, the counts of keys and bytes, and the expiry index. *Ingested* rows come in bulk, and
-    bypass the log and the memtable. A large collection is stored in several rows, its *pages*. A log *position* is an offset
+    bypass the log and the memtable. A large collection is stored in several rows, its *pages*. A log *offset* is an offset
     in the commit log.
 
     A bucket is *live* while it is in use. A *purge* removes the rows of emptied and dropped buckets. It spares the buckets in
@@ -163,8 +163,8 @@ class Store(Records, StoreLog):
         self.is_paced = False  # Writes wait for a compaction of the full disk.
         self._stored_at_refusal = engine.table_bytes
         self._flush_retry_ms = 0.0
-        self._background_position = 0  # From this log position on, `background` should run soon.
-        self._watched_position = NO_POSITION
+        self._background_offset = 0  # From this log offset on, `background` should run soon.
+        self._watched_offset = NO_OFFSET
         self._on_growth: Callable[[], None] = lambda: None
         self._overloaded_ms: float | None = None  # since when the store is overloaded
         self._taken_slots: set[int] = set()  # the slots in which `put_absent` has put records
@@ -191,7 +191,7 @@ class Store(Records, StoreLog):
         self._unpurged = engine.pages.unpurged
 
         replay = Replay(engine, self.tables, replayed, self._dropped.snapshot())
-        self._log = CommitLog(disk, worker, engine.position, replay.apply, self._log_failed, config.segment_bytes)
+        self._log = CommitLog(disk, worker, engine.log_offset, replay.apply, self._log_failed, config.segment_bytes)
         self.recovery = self._log.recovery
         self.stamp = replay.stamp  # the greatest timestamp at the start; the clock goes on above it
         self.replayed = replay.records
@@ -271,7 +271,7 @@ class Store(Records, StoreLog):
             self._is_purge_due |= is_due or self._summaries.ended > ended
         if not self.held:
             self.release(())
-        self._background_position = 0
+        self._background_offset = 0
 
     def release(self, prefixes: Collection[bytes]) -> None:
         """Takes these prefixes of emptied buckets out of `held`, so that their rows may be purged. Begins a purge if one is
@@ -294,7 +294,7 @@ class Store(Records, StoreLog):
                 self._space_kept,
                 self._clock_ms,
             )
-            self._background_position = 0
+            self._background_offset = 0
 
     @property
     def is_purging(self) -> bool:
@@ -305,7 +305,7 @@ class Store(Records, StoreLog):
 
     def drop_slots(self, slots: Sequence[int], approve: DropApproval) -> None:
         self._drops.request(slots, approve)
-        self._background_position = 0
+        self._background_offset = 0
 
     @property
     def is_dropping(self) -> bool:
@@ -334,7 +334,7 @@ class Store(Records, StoreLog):
         `then` gets the job's result, the job's exception, or the error of the flush.
         """
         self._checkpoints.add(job, then)
-        self._background_position = 0
+        self._background_offset = 0
 
     def has_lost(self, slot: int, row_key: bytes) -> bool:
         """Returns whether the row's record now counts as damaged, because one of its pages is damaged (S4).
@@ -380,11 +380,11 @@ class Store(Records, StoreLog):
         It should if the log would take long to replay, or if a flush is under way. It also should if in-memory buckets may
         have unflushed writes, because the log may lack their values.
         """
-        is_long = self._logged_records > STOP_RECORDS_MAX or self.position - self._engine.position > STOP_BYTES_MAX
+        is_long = self._logged_records > STOP_RECORDS_MAX or self.log_offset - self._engine.log_offset > STOP_BYTES_MAX
         return is_long or self._flush is not None or bool(self._memory_buckets and self._logged_records)
 
     def append(self, chunks: Sequence[bytes]) -> int:
-        """Appends `chunks`, the encoded batches of a turn's writes, to the commit log. Returns the log's new end position.
+        """Appends `chunks`, the encoded batches of a turn's writes, to the commit log. Returns the log's new end offset.
 
         Raises WritingEnded if the log has failed. The log may then lack some of the chunks.
         """
@@ -395,24 +395,24 @@ class Store(Records, StoreLog):
             self._memtable_bytes += len(chunk) + ENTRY_BYTES * count
         if self.memory.unlogged:
             chunks = list(map(self.memory.as_logged, chunks))
-        position = self._log.append(chunks)
+        log_offset = self._log.append(chunks)
         if self.sync_mode == "batch" and (self._syncs_caches or not self._are_of_caches(chunks)):
-            self._batch_end = position
-        return position
+            self._batch_end = log_offset
+        return log_offset
 
     def _are_of_caches(self, chunks: Sequence[bytes]) -> bool:
         return bool(self.memory.buckets) and all(all(map(serves_cache, row_keys_in(chunk))) for chunk in chunks)
 
     def begin_ingestion(self) -> Ingestion:
         """Returns a new `Ingestion`, which stores the batches of rows from one sender, bypassing the log and the memtable."""
-        port = StorePort(self._next_position, lambda: self._reads.flushes, self._in_memory, self._note_ingested)
+        port = StorePort(self._next_offset, lambda: self._reads.flushes, self._in_memory, self._note_ingested)
         return Ingestion(self._engine, self._ingested, self._summaries, port)
 
-    def _next_position(self) -> int:
-        """Appends an empty entry to the commit log, and returns the new end position. Raises WritingEnded.
+    def _next_offset(self) -> int:
+        """Appends an empty entry to the commit log, and returns the new end offset. Raises WritingEnded.
 
-        Each flush is identified by the log position at which it begins, and so are its pages (S6). Ingested rows do not
-        advance the log, so without this entry two flushes could have the same position.
+        Each flush is identified by the log offset at which it begins, and so are its pages (S6). Ingested rows do not
+        advance the log, so without this entry two flushes could have the same offset.
         """
         return self._log.append([_NO_ROWS])
 
@@ -439,7 +439,7 @@ class Store(Records, StoreLog):
         for row_key in row_keys:
             self._evicted(row_key)
         self.is_in_haste = in_haste
-        self._background_position = 0
+        self._background_offset = 0
 
     @property
     def ingested_share(self) -> float:
@@ -473,7 +473,7 @@ class Store(Records, StoreLog):
             self._worker.submit(lambda: result, then)
 
         with suppress(LogFailed):  # `background` tells it
-            self._log.append([_NO_ROWS])  # The position names a flush (S6), so the next one needs another.
+            self._log.append([_NO_ROWS])  # The offset names a flush (S6), so the next one needs another.
         self._stagings.append(Staging(storage_key(slot, row_key), trees, in_a_turn))
         self._flush_due = True
 
@@ -506,7 +506,7 @@ class Store(Records, StoreLog):
         """Calls `then` once, at the end of the turn in which the log has grown by `by_bytes`. Cancels any earlier such
         request.
         """
-        self._watched_position = self.position + by_bytes
+        self._watched_offset = self.log_offset + by_bytes
         self._on_growth = then
 
     def make_room(self, space: Space, level: int, compaction_bytes: int) -> None:
@@ -602,21 +602,21 @@ class Store(Records, StoreLog):
         Returns whether `background` should run soon. If not, it is enough to call `end_turn` and `background` a few times a
         second.
         """
-        if self._log.position >= self._watched_position:
-            self._watched_position = NO_POSITION
+        if self._log.offset >= self._watched_offset:
+            self._watched_offset = NO_OFFSET
             self._on_growth()
         self._sync_if_due()
         self._reads.submit()
         if self._cache.needs_trim:
             self._cache.trim()
-        if self._log.position >= self._background_position or self._flush_due or self._unpurged:
+        if self._log.offset >= self._background_offset or self._flush_due or self._unpurged:
             return not (self.failed or self.flush_fails)
         return False
 
     def background(self, budget_ms: float) -> bool:
         """Does about `budget_ms` of background work, such as flushes and purges. Returns whether more is to be done at once."""
         has_more = self._run_slice(budget_ms)
-        self._background_position = 0 if self._has_job() else self._log.position + BACKGROUND_BYTES
+        self._background_offset = 0 if self._has_job() else self._log.offset + BACKGROUND_BYTES
         return has_more
 
     def _has_job(self) -> bool:
@@ -685,7 +685,7 @@ class Store(Records, StoreLog):
         return self._memtable_bytes >= self._memtable_bytes_max
 
     def close(self) -> int:
-        """Closes the commit log and the engine, and gives up a running flush. Returns the end position of the synced log.
+        """Closes the commit log and the engine, and gives up a running flush. Returns the end offset of the synced log.
 
         The worker must be idle. Raises WritingEnded if the log is incomplete.
         """
@@ -728,7 +728,7 @@ class Store(Records, StoreLog):
         is long, the result is always False, so that a flush keeps the replay at the next start short.
         """
         self._count_memtable()
-        if self._log.position - self._engine.position > REPLAY_FACTOR * self._memtable_bytes_max:
+        if self._log.offset - self._engine.log_offset > REPLAY_FACTOR * self._memtable_bytes_max:
             return False
         return self._has_room((1 - self._early) * 3 / 4)
 
@@ -760,12 +760,12 @@ class Store(Records, StoreLog):
         """Freezes the memtable and the summaries, and starts an empty memtable. Returns the `Flush` of the frozen memtable.
 
         The flush includes records that were put in this turn, but are not logged yet. That does no harm: they are logged
-        after the position at which the flush begins, so a restart merely replays them once more.
+        after the offset at which the flush begins, so a restart merely replays them once more.
         """
         self._flush_due = False
         if self._drops.needs_flush:
             with suppress(LogFailed):  # `failed` tells it, and the node then approves nothing.
-                self._log.append([_NO_ROWS])  # The position names a flush (S6), and this may be the second in a row.
+                self._log.append([_NO_ROWS])  # The offset names a flush (S6), and this may be the second in a row.
             self._drops.begin_flush(
                 bool(self._checkpoints.waiting), self._staged_slots() | self._free_list.staged_slots()
             )
@@ -777,7 +777,7 @@ class Store(Records, StoreLog):
         self._early = self._draw_early()
         self._catch_up.give_up()
         assert not (self._summaries.unsettled or self._summaries.written_row_keys)
-        summaries = rows.FrozenSummaries(self._summaries, self._scrub.freeze(self.position))
+        summaries = rows.FrozenSummaries(self._summaries, self._scrub.freeze(self.log_offset))
         dropped = self._dropped.freeze()
         self._frozen, self.tables = self.tables, self._spare_tables or empty_tables()
         self._spare_tables = []
@@ -798,7 +798,7 @@ class Store(Records, StoreLog):
             stagings,
             self._engine.pages,
             self._free_list,
-            self.position,
+            self.log_offset,
             self._frozen_ms,
             self.writes_pages,
             partial(self._shrink, int(self._memtable_bytes_max * REVISIONS_SHARE) // max(1, len(paged))),
@@ -810,7 +810,7 @@ class Store(Records, StoreLog):
             ingested,
             lambda: chain(summaries.runs(), filter(None, [dropped])),
             pages,
-            self.position,
+            self.log_offset,
             self._engine,
             self._worker,
             self._cache,
@@ -869,10 +869,10 @@ class Store(Records, StoreLog):
                 self._engine.damage.incurable = str(error)
             return
         self.conditions.clear("flush_failed")
-        self._frozen_bytes = 0  # The position of the engine rises earlier, before the B-tree has its rows.
+        self._frozen_bytes = 0  # The offset of the engine rises earlier, before the B-tree has its rows.
         self._reads.flushes += 1
         self._summaries.flushed()
-        self._log.cut(self._engine.position)
+        self._log.cut(self._engine.log_offset)
         self._checkpoints.end_flush()
         self._share_cache()
         self._ingested.flushed()
@@ -970,7 +970,7 @@ class Store(Records, StoreLog):
         That flush frees the part of the log that still has the purged rows.
         """
         self._count_memtable()
-        self._flush_due = self._log.position - self._engine.position > self._segment_bytes
+        self._flush_due = self._log.offset - self._engine.log_offset > self._segment_bytes
         with suppress(OSError):  # the log names a broken disk
             if self._log.size_bytes and self._disk.free_bytes() < 2 * ROOM_BYTES:  # even its last segment matters
                 self._log.end_segment()

@@ -315,7 +315,7 @@ def lose_a_record(directory: Path) -> None:
     with closing(Engines(directory)) as engine:
         writer = engine.flush()
         writer.add([(engine.scan(b"", b"\x40", 1)[0][0], b"")])
-        writer.finish(engine.position, engine.stamp)
+        writer.finish(engine.log_offset, engine.stamp)
 
 
 IN_ENGINES = [

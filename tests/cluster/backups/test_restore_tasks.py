@@ -82,11 +82,11 @@ def divide_into_tables(snapshot):
     shutil.rmtree(snapshot / "engine")
     with pytest.MonkeyPatch.context() as patch, closing(Engines(snapshot.with_name("new"))) as engine:
         patch.setattr("ringwise.storage.engines.lsm_writers._RANGE_BYTES_MIN", 0)
-        for position, rows in enumerate(ranges, 1):
+        for offset, rows in enumerate(ranges, 1):
             writer = engine.flush()
             writer.add(rows)
             writer.add([(SUMMARY_KEYS + bytes(8), b"summary")])
-            writer.finish(position, 0)
+            writer.finish(offset, 0)
         engine.begin_snapshot(snapshot)()
     shutil.rmtree(snapshot.with_name("new"))
 
@@ -148,8 +148,8 @@ def test_the_command_needs_room_for_a_part_of_the_backup(source, places, tmp_pat
 def test_a_second_run_goes_on_after_the_command_and_a_receiver_have_died(source, tmp_path, monkeypatch):
     commit, committed = NewCluster.commit, []
 
-    def commit_and_kill(cluster, member, stream, position, note):
-        commit(cluster, member, stream, position, note)
+    def commit_and_kill(cluster, member, stream, offset, note):
+        commit(cluster, member, stream, offset, note)
         committed.append((member, note.task))
         if len(committed) == 4:
             new.kill(2)

@@ -176,10 +176,10 @@ def flip_bit(file: Path, at: int, bit: int = 1) -> None:
 
 
 def flush(engine: LsmEngine) -> FlushFailed | None:
-    writer, position = engine.flush(), engine.position + 1
-    writer.add([(bytes([0, slot, position]) + bytes(16), LARGE) for slot in (1, 2)])
+    writer, log_offset = engine.flush(), engine.log_offset + 1
+    writer.add([(bytes([0, slot, log_offset]) + bytes(16), LARGE) for slot in (1, 2)])
     try:
-        writer.finish(position, 0)
+        writer.finish(log_offset, 0)
     except FlushFailed as error:
         writer.abort()
         return error

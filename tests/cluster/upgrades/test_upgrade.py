@@ -99,7 +99,7 @@ def unflushed(directory, with_removals=False):
     chunks = []
     with closing(OsDisk(directory, read_only=True)) as disk, closing(Engines(directory, read_only=True)) as engine:
         assert not engine.empty()
-        read_log(disk, segments_of(disk), engine.position, chunks.append, repair=False)
+        read_log(disk, segments_of(disk), engine.log_offset, chunks.append, repair=False)
     rows = (zip(each.slots, each.row_keys, each.records, strict=True) for each in map(decode_chunk, chunks))
     return [row for chunk in rows for row in chunk if row[2] or with_removals]
 

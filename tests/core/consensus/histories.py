@@ -44,7 +44,7 @@ class Disk(DictStore):
     def crash(self) -> None:
         self.records = dict(self.durable)
         self.waiting = []
-        self.position = self.synced
+        self.log_offset = self.synced
 
 
 class Client(Sink):

@@ -176,7 +176,7 @@ def test_in_sync_mode_batch_a_change_is_proposed_only_when_the_disk_has_its_vote
     store = scene.node("a").store
     first, second = scene.keys_like_k(2)
     scene.play("disk a slow", f"a> APPEND {first} x")
-    after_first = store.position
+    after_first = store.log_offset
     scene.play(f"a> APPEND {second} x")
     assert not scene.sent("a>b", AcceptSteps)
     store.synced = after_first

@@ -20,7 +20,7 @@ def test_no_accept_leaves_before_the_disk_of_the_proposer_has_its_vote(kind):
         if not scene.stalled:
             scene.play("sync a")
     store = scene.node("a").store
-    assert scene.stalled and store.synced == store.position
+    assert scene.stalled and store.synced == store.log_offset
     assert scene.play("disk a ok", "deliver") == [f"a< {reply}"]
 
 

@@ -123,6 +123,6 @@ def test_a_strong_read_fails_if_its_node_cannot_store_the_repair():
 def test_a_collection_that_comes_with_its_pages_is_stored():
     scene = missed_by_c(f"SADD k {MANY}")
     store = scene.node("c").store
-    store.writes_pages, logged = True, store.position
+    store.writes_pages, logged = True, store.log_offset
     assert play(scene, "trace Fetch", f"c> RW.REPAIR SLOT {SLOT}", "tick 100") == ["c< OK"]
-    assert count_at_c(scene) == 200 and store.position > logged + 200 * 200
+    assert count_at_c(scene) == 200 and store.log_offset > logged + 200 * 200

@@ -318,7 +318,7 @@ def test_the_first_owner_of_a_data_centre_knows_every_linearizable_key(monkeypat
     world = world_of(with_copies(6, {"eu": 3}), monkeypatch)
     new = world.us[0]
     new.store.sync_mode = "periodic"
-    world.stores[world.nodes.index(new)].position = 1  # its disk is slow
+    world.stores[world.nodes.index(new)].log_offset = 1  # its disk is slow
     world.move(*world.eu, new)
     world.until(lambda: world.eu[0].topology.stores(new.id, SLOT))
     world.split(new)

@@ -635,7 +635,7 @@ def test_a_node_is_quiescent_when_its_deletions_are_on_the_disk() -> None:
     node.rebalancing._when_quiescent(lambda: answers.append(True))
     for _ in range(10):
         cluster.pass_time(TICK_MS)
-    assert store.synced < store.position and not answers
+    assert store.synced < store.log_offset and not answers
     until(cluster, lambda: bool(answers))
 
 

@@ -196,8 +196,8 @@ def answer_to(cluster: Cluster, request: Callable[..., None]) -> Failure | None:
     return results[0]
 
 
-def send(cluster: Cluster, data: bytes, position: int = 0) -> Failure | None:
-    return answer_to(cluster, partial(cluster.nodes[0].restore.take_piece, "b", b"stream", position, len(data), data))
+def send(cluster: Cluster, data: bytes, offset: int = 0) -> Failure | None:
+    return answer_to(cluster, partial(cluster.nodes[0].restore.take_piece, "b", b"stream", offset, len(data), data))
 
 
 def batch_of(*rows: tuple[bytes, bytes], slot: int | None = None) -> bytes:
@@ -216,7 +216,7 @@ def test_a_stream_takes_no_batch_that_is_damaged_misplaced_or_out_of_turn() -> N
     batch = batch_of((ROW, OLD))
     assert "checksum" in str(send(cluster, batch[:-1] + b"?"))
     assert "wrong slot" in str(send(cluster, batch_of((ROW, OLD), slot=slot_of_row(ROW) + 1)))
-    assert "lacks earlier batches" in str(send(cluster, batch, position=1))
+    assert "lacks earlier batches" in str(send(cluster, batch, offset=1))
     assert not cluster.stores[0].records
     assert send(cluster, batch) is None and send(cluster, batch_of((ROW, NEW)), len(batch)) is None
     assert cluster.stores[0].records == {ROW: NEW}

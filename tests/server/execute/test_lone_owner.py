@@ -76,10 +76,10 @@ def test_a_read_tells_of_the_fallback_node_and_writes_nothing():
     cluster = Racing(5)
     cluster.client()("SET k v")
     side = split(cluster)
-    written = [store.position for store in cluster.stores]
+    written = [store.log_offset for store in cluster.stores]
     assert all("stand_in" in cluster.client(node)("RW.GET k") for node in side)
     cluster.run()
-    assert [store.position for store in cluster.stores] == written
+    assert [store.log_offset for store in cluster.stores] == written
 
 
 def explained_at_quorum(client):

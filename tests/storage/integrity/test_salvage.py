@@ -28,9 +28,9 @@ class Levels:
     def __init__(self, path, seed=0):
         self.path, self.rng, self.rows = path / "engine", random.Random(seed), dict.fromkeys(KEYS, b"")
         with closing(LsmEngine(self.path)) as engine:
-            for position in (1, 2, 3):
+            for log_offset in (1, 2, 3):
                 rows = {key: self.rng.randbytes(self.rng.choice([0, 99, 99])) for key in self.rng.sample(KEYS, 1200)}
-                flush(engine, rows, position, slice_=500)
+                flush(engine, rows, log_offset, slice_=500)
                 self.rows |= rows
         self.tables = sorted(self.path.glob("*.sst"))
 
@@ -61,7 +61,7 @@ def test_a_salvage_loses_only_what_cannot_be_read(tmp_path, damaged, seed):
         engine.reclaim()
         flush(engine, {}, 4)
     with closing(LsmEngine(levels.path)) as engine:
-        assert (engine.position, levels.unknown(engine), engine.damage.tables) == (4, unknown, frozenset())
+        assert (engine.log_offset, levels.unknown(engine), engine.damage.tables) == (4, unknown, frozenset())
         flush(engine, {key: levels.rows[key] for key in unknown}, 5)
         engine.damage.set_lost([])
         assert dict(engine.scan(b"", b"\x80", 9999)) == {key: row for key, row in levels.rows.items() if row}
@@ -82,14 +82,14 @@ def test_a_compaction_that_has_met_damage_goes_on_after_a_salvage(tmp_path):
         assert levels.unknown(engine) and not any(table.exists() for table in levels.tables)
 
 
-def test_the_log_position_outlasts_the_damage_of_its_block(tmp_path):
+def test_the_log_offset_outlasts_the_damage_of_its_block(tmp_path):
     levels = Levels(tmp_path)
     with closing(LsmEngine(levels.path, cache_bytes=0)) as engine:
         flip_bit(levels.tables[2], layout_of(levels.tables[2]).data[-1].middle)
         assert levels.unknown(engine)
         engine.salvage()
     with closing(LsmEngine(levels.path)) as engine:
-        assert engine.position == 3 and levels.unknown(engine) and engine.damage.lost[-1].end > SUMMARY_KEYS
+        assert engine.log_offset == 3 and levels.unknown(engine) and engine.damage.lost[-1].end > SUMMARY_KEYS
 
 
 @pytest.mark.parametrize("kind", ["index", "filter"])
@@ -143,7 +143,7 @@ def test_a_crash_at_any_step_of_a_salvage_brings_no_old_row_back(tmp_path, monke
             assert levels.unknown(engine) >= unreadable
             engine.salvage()
             engine.reclaim()
-            assert levels.unknown(engine) >= unreadable and engine.position == 3
+            assert levels.unknown(engine) >= unreadable and engine.log_offset == 3
     assert len(crashes) > 6 and is_salvaged == [False] * (len(crashes) - 1) + [True]
 
 
@@ -186,4 +186,4 @@ def test_rocksdb_reads_an_edit_at_the_end_of_a_block(tmp_path, room):
         data = manifest.without_tables(data, {}, 100_000 if left % 10 else 1000)  # 11 or 10 bytes
     file.write_bytes(manifest.without_tables(data, {int(levels.tables[2].stem): newest["level"]}, 200_000))
     with closing(LsmEngine(levels.path)) as engine:
-        assert engine.position == 2
+        assert engine.log_offset == 2

@@ -41,9 +41,11 @@ class PagedStore:
 
     def crash_and_flush_segments(self):
         """Starts as a node whose log is too long for its disk. The model engine needs no closing."""
-        _, segments = read_log(self._disk, segments_of(self._disk), self.engine.position, lambda _: None, repair=False)
+        _, segments = read_log(
+            self._disk, segments_of(self._disk), self.engine.log_offset, lambda _: None, repair=False
+        )
         for (name, _), (_, end) in pairwise(segments):
-            if (engine := ModelEngine(self.medium)).position < end:
+            if (engine := ModelEngine(self.medium)).log_offset < end:
                 flush_segment(self._disk, name, end, engine, writes_pages=True)
         self._open()
 

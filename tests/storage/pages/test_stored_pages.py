@@ -148,9 +148,9 @@ def test_a_staged_state_takes_no_memory_and_little_of_the_log(paged):
     whole = encoded(paged.find())
     paged.apply(strings.delete)
     state = paged.staged(indexed_if_large(whole))
-    position = paged.store.position
+    log_offset = paged.store.log_offset
     paged.put(state)
-    assert max(state.memory_size, paged.store.position - position) < len(whole) // 10
+    assert max(state.memory_size, paged.store.log_offset - log_offset) < len(whole) // 10
     for _ in range(2):
         paged.crash()
         paged.flush()

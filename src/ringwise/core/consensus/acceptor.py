@@ -57,7 +57,7 @@ def _unlogged(vote: StepVote, only_reads: bool) -> StepVote:
 
 class _AfterLog(Struct):
     then: Callable[[], None]
-    position: int = -1  # what the store awaits at the end of the callback's turn; -1 until then
+    log_offset: int = -1  # what the store awaits at the end of the callback's turn; -1 until then
 
 
 class StepAcceptor(VoteTable):
@@ -347,9 +347,9 @@ class StepAcceptor(VoteTable):
             waiting.clear()
         else:
             due = []
-            for each in takewhile(lambda each: each.position < 0, reversed(waiting)):
-                each.position = store.awaited
-            while waiting and waiting[0].position <= store.synced:
+            for each in takewhile(lambda each: each.log_offset < 0, reversed(waiting)):
+                each.log_offset = store.awaited
+            while waiting and waiting[0].log_offset <= store.synced:
                 due.append(waiting.popleft())
         for each in due:
             each.then()

@@ -91,7 +91,7 @@ class FastPath:
         self._short_cut = short_cut
         self._acceptor = keys.acceptor
         self._unlogged: _Proposals = defaultdict(list)  # This node's votes on them go into one append to the log.
-        self._log_position = -1  # That append begins here.
+        self._log_offset = -1  # That append begins here.
 
     def promised_record(self, queue: KeyQueue, prepare: Prepare) -> bytes | None:
         """Returns this node's record of the key that `prepare` names, if the queue's running steps can take the fast path.
@@ -226,8 +226,8 @@ class FastPath:
         self._shared.proposals[change.row_key] = change.record, change.after
         receipt_row = None if proposal.receipt is None else proposal.receipt.row
         self._acceptor.accept_row(queue.row_key, ballot, topology.epoch, change.row, is_synced, receipt_row)
-        if self._log_position != (position := self._store.position):
-            self._log_position = position
+        if self._log_offset != (offset := self._store.log_offset):
+            self._log_offset = offset
             self._unlogged = defaultdict(list)
             self._acceptor.after_log(partial(self._send, self._unlogged))
         kind = proposal.prepare.peer, topology.owner_set[queue.slot], queue.bucket.code, topology.epoch, is_synced
@@ -235,8 +235,8 @@ class FastPath:
 
     def _send(self, logged: _Proposals) -> None:
         """Asks the other owners to accept proposals on which this node's own votes are in the log."""
-        if logged is self._unlogged:  # A log that has failed keeps its position.
-            self._log_position = -1
+        if logged is self._unlogged:  # A log that has failed keeps its offset.
+            self._log_offset = -1
         for (_, _, _, epoch, is_synced), proposals in logged.items():
             if is_synced:
                 self._shared.synced_log.after(partial(self._begin_rounds, proposals, epoch))

@@ -187,7 +187,7 @@ class Store(Protocol):
         """Returns how many milliseconds a sync takes if the last syncs have all been slow, and otherwise 0 (R6)."""
 
     @property
-    def position(self) -> int:
+    def log_offset(self) -> int:
         """Returns the byte offset of the end of the commit log."""
 
     @property

@@ -1,7 +1,7 @@
 """Answers that wait for the disk in every sync mode but `off`: those about linearizable keys (R7), and reads at `strong` in
 sync mode `batch` (R3).
 
-A node remembers up to which position its log has anything that such an answer may rest on. So a read waits only while a write of
+A node remembers up to which offset its log has anything that such an answer may rest on. So a read waits only while a write of
 a linearizable key is on its way to the disk, and never for plain writes.
 """
 
@@ -24,7 +24,7 @@ class SyncedLog:
     def __init__(self, store: Store, turn: TurnEnd) -> None:
         self._store = store
         self._turn = turn
-        self._position = 0
+        self._offset = 0
         self._new: list[Work] = []
         self._waiting: deque[tuple[int, list[Work]]] = deque()
         self._is_noted = False
@@ -56,12 +56,12 @@ class SyncedLog:
         # hot path
         store = self._store
         waiting = self._waiting
-        self._position = store.position if self._is_noted else max(self._position, store.awaited)
+        self._offset = store.log_offset if self._is_noted else max(self._offset, store.awaited)
         self._is_noted = False
         if self._new:
-            waiting.append((self._position, self._new))
+            waiting.append((self._offset, self._new))
             self._new = []
-            if self._position > store.synced:
+            if self._offset > store.synced:
                 store.sync_soon()
         due: list[Work] = []
         while waiting and (waiting[0][0] <= store.synced or store.failed or store.sync_mode == "off"):

@@ -75,7 +75,7 @@ class Bootstrap:
         self._epoch = 0  # `_slots` was computed for this epoch.
         self._slots: dict[Replicas, list[int]] = {}  # the slots to copy, by the nodes that store them
         self._since = 0  # the epoch from which on this node gets all writes to `_slots`
-        # Once all is copied and flushed, this is the log position behind the merged records.
+        # Once all is copied and flushed, this is the log offset behind the merged records.
         self._synced_from: int | None = None
         # Its records are of slots that move, of which nothing is collected (T4).
         self.job = shared.jobs.plan(self._plan, holds_records=never)
@@ -200,10 +200,10 @@ class Bootstrap:
         self._doubtful.evict(ALL_SLOTS)
         while self._journal.entries or self._store.failed:
             self.job.pause(self._now.now_ms + RETRY_MS if self._store.failed else SOON)
-        position = self._store.position
+        log_offset = self._store.log_offset
         while not self._store.flush_taken():
             self.job.pause(self._now.now_ms + RETRY_MS if self._store.failed else SOON)
-        self._synced_from = position
+        self._synced_from = log_offset
 
     def _copy_round(self, donors: Sequence[Donor], slots: int) -> int:
         """Copies one round from these donors. `slots` is the number of consecutive slots in the round.

@@ -76,7 +76,7 @@ class Lookup:
     confirmed: bool = False  # all owners have agreed that these are dead
     same: list[int] = field(default_factory=list)  # ordinals of the records that this node has, too
     absent: list[int] = field(default_factory=list)
-    log_position: int = -1  # up to which the log has what was found; -1: not known before the end of the turn
+    log_offset: int = -1  # up to which the log has what was found; -1: not known before the end of the turn
     parts: int = 1  # unfinished parts: one for the records in memory, and one for each record that is being loaded
 
     def finish_part(self, _error: Failure | None = None) -> None:
@@ -335,11 +335,11 @@ class LocalTombstones:
         store = self._store
         waiting = self._unsynced
         for lookup, _ in reversed(waiting):
-            if lookup.log_position >= 0:
+            if lookup.log_offset >= 0:
                 break
-            lookup.log_position = store.position
+            lookup.log_offset = store.log_offset
         while waiting:
-            is_synced = store.sync_mode == "off" or store.synced >= waiting[0][0].log_position >= 0
+            is_synced = store.sync_mode == "off" or store.synced >= waiting[0][0].log_offset >= 0
             if not (store.failed or is_synced):
                 break
             lookup, then = waiting.popleft()

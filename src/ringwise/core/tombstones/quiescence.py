@@ -46,7 +46,7 @@ class _Question:
     then: Callable[[], None]
     absent: Sequence[NodeId]
     generation: int = 1
-    log_position: int = -1  # up to which the log has to be on the disk
+    log_offset: int = -1  # up to which the log has to be on the disk
 
 
 class QuiescenceBarrier:
@@ -140,7 +140,7 @@ class QuiescenceBarrier:
         power failure could bring back records that this node has handed over to another node and then deleted.
         """
         store = self._store
-        if question.log_position < 0:
-            question.log_position = store.position
+        if question.log_offset < 0:
+            question.log_offset = store.log_offset
             store.sync_soon()
-        return not store.failed and (store.sync_mode == "off" or store.synced >= question.log_position)
+        return not store.failed and (store.sync_mode == "off" or store.synced >= question.log_offset)

@@ -70,7 +70,7 @@ class _Stream:
     """Has what this node has received of one task, a part of the backup."""
 
     ingestion: Ingestion
-    position: int = 0  # So many bytes have come.
+    offset: int = 0  # So many bytes have come.
     pieces: bytearray = field(default_factory=bytearray)  # These begin the next batch.
     used_ms: float = 0.0
 
@@ -122,25 +122,25 @@ class RestoreReceiver:
     # -- the requests of the command
 
     def take_piece(
-        self, backup: str, stream: bytes, position: int, size: int, piece: bytes, done: Callable[[Failure | None], None]
+        self, backup: str, stream: bytes, offset: int, size: int, piece: bytes, done: Callable[[Failure | None], None]
     ) -> None:
-        """Appends `piece` to a stream, at the byte offset `position`. The piece belongs to a batch of `size` bytes, which is
+        """Appends `piece` to a stream, at `offset`. The piece belongs to a batch of `size` bytes, which is
         stored once it is complete.
 
         Calls `done` with a Failure, or with None. After `Overloaded`, the command may send the piece again. Any other failure
         ends the stream.
         """
-        self.run(partial(self._take_piece, backup, stream, position, size, piece), done)
+        self.run(partial(self._take_piece, backup, stream, offset, size, piece), done)
 
     def end_task(
-        self, backup: str, stream: bytes, position: int, note: TaskNote, done: Callable[[Failure | None], None]
+        self, backup: str, stream: bytes, offset: int, note: TaskNote, done: Callable[[Failure | None], None]
     ) -> None:
         """Ends a task: flushes all rows of its stream to the disk, then saves `note`, and calls `done` with a Failure or
         None.
 
-        `position` is the number of bytes that the stream must have had.
+        `offset` is the number of bytes that the stream must have had.
         """
-        self.run(partial(self._end_task, backup, stream, position, note), done)
+        self.run(partial(self._end_task, backup, stream, offset, note), done)
 
     def forget_tasks(self, backup: str, done: Callable[[Failure | None], None]) -> None:
         """Deletes all notes, so that the next `ringwise restore` sends this node everything again."""
@@ -151,13 +151,13 @@ class RestoreReceiver:
 
         self.run(forget, done)
 
-    def _take_piece(self, backup: str, name: bytes, position: int, size: int, piece: bytes, job: Job) -> None:
+    def _take_piece(self, backup: str, name: bytes, offset: int, size: int, piece: bytes, job: Job) -> None:
         self.check_room(backup)
-        stream = self._take_stream(name, position)
+        stream = self._take_stream(name, offset)
         if not len(stream.pieces) + len(piece) <= size <= BATCH_BYTES_MAX:
             raise Refused(f"this piece exceeds its batch, or the batch has more than {BATCH_BYTES_MAX} bytes")
         stream.pieces += piece
-        stream.position += len(piece)
+        stream.offset += len(piece)
         if len(stream.pieces) == size:
             batch = self.checked_by_worker(job, partial(check_encoded_batch, stream.pieces))
             stream.pieces = bytearray()
@@ -165,9 +165,9 @@ class RestoreReceiver:
         stream.used_ms = self._now.now_ms
         self._streams[name] = stream
 
-    def _end_task(self, backup: str, name: bytes, position: int, note: TaskNote, job: Job) -> None:
+    def _end_task(self, backup: str, name: bytes, offset: int, note: TaskNote, job: Job) -> None:
         self.check_backup(backup)
-        stream = self._take_stream(name, position)
+        stream = self._take_stream(name, offset)
         if stream.pieces:
             raise Refused("the last batch of this task is cut short")
         flush = partial(self._store.checkpoint, bool)
@@ -178,20 +178,20 @@ class RestoreReceiver:
         self.check_backup(backup)
         self.wait_for_disk(job, partial(self.notes.add, note))
 
-    def _take_stream(self, name: bytes, position: int) -> _Stream:
+    def _take_stream(self, name: bytes, offset: int) -> _Stream:
         """Removes the stream `name` from the open streams and returns it, so that no other request uses it meanwhile. A
-        `position` of 0 begins a new stream.
+        `offset` of 0 begins a new stream.
 
-        Raises Refused if the stream has not received exactly `position` bytes, and Overloaded if there are too many streams.
+        Raises Refused if the stream has not received exactly `offset` bytes, and Overloaded if there are too many streams.
         """
         stream = self._streams.pop(name, None)
-        if not position:
+        if not offset:
             oldest_ms = self._now.now_ms - IDLE_STREAM_MS
             self._streams = {other: each for other, each in self._streams.items() if each.used_ms > oldest_ms}
             if len(self._streams) >= STREAMS_MAX:
                 raise Overloaded("restore", STREAMS_MAX)
             return _Stream(self._store.begin_ingestion())
-        if stream is None or stream.position != position:
+        if stream is None or stream.offset != offset:
             raise Refused("this node lacks earlier batches; has it restarted?")
         return stream
 

@@ -109,7 +109,7 @@ def main(snapshot: Path) -> None:
         writer: FlushWriter = engine.flush()
         while (message := pickle.load(sys.stdin.buffer)) is not None:
             if isinstance(message, int):
-                writer.finish(engine.position + 1, message)
+                writer.finish(engine.log_offset + 1, message)
                 writer = engine.flush()
             else:
                 writer.add(message)

@@ -47,7 +47,7 @@ _PREFIX = slice(2, 2 + BUCKET_BYTES)
 class StorePort(NamedTuple):
     """Has what an ingestion needs of its store. `Store` describes these functions."""
 
-    next_position: Callable[[], int]
+    next_offset: Callable[[], int]
     flushes: Callable[[], int]
     in_memory: Callable[[int, Sequence[bytes]], dict[bytes, bytes | None]]
     note_ingested: Callable[[Iterable[bytes], bool], None]
@@ -101,14 +101,14 @@ class Ingestion:
         self._collections: deque[tuple[IngestedRows, bytes, bytes]] = deque()  # Each waits for the flush of these rows.
 
     def prepare(self, batch: RowBatch, known_stamp: int) -> Callable[[], _Prepared]:
-        position = self._store.next_position()
+        log_offset = self._store.next_offset()
         prepared = _Prepared(self._store.flushes(), self._summaries.live, self._unfinished)
-        return partial(_check_batch, self._engine, batch, prepared, position, known_stamp)
+        return partial(_check_batch, self._engine, batch, prepared, log_offset, known_stamp)
 
     def commit(self, prepared: _Prepared, in_haste: bool) -> Ingested | None:
         if (prepared.flushes, prepared.live) != (self._store.flushes(), self._summaries.live):
             return None
-        self._store.next_position()  # A flush may have begun since `prepare`.
+        self._store.next_offset()  # A flush may have begun since `prepare`.
         stored = [self._add_group(each, prepared.others) for each in prepared.groups]
         for pages, rows in prepared.pages:
             self._layers.add_pages(pages, rows)
@@ -183,7 +183,7 @@ class Ingestion:
             self.staged_roots[slot] = root
 
 
-def _check_batch(engine: Engine, batch: RowBatch, prepared: _Prepared, position: int, known_stamp: int) -> _Prepared:
+def _check_batch(engine: Engine, batch: RowBatch, prepared: _Prepared, log_offset: int, known_stamp: int) -> _Prepared:
     """Verifies a batch of received rows, and compares the rows with the storage engine's records.
 
     Returns `prepared` with the results filled in: the rows that are new, the rows that the caller has to merge, and the new
@@ -192,7 +192,7 @@ def _check_batch(engine: Engine, batch: RowBatch, prepared: _Prepared, position:
     """
     try:
         groups = [group for group in groups_of(batch.keys, batch.records) if group.prefix in prepared.live]
-        collections = _check_pages(engine.pages, batch, prepared, position)
+        collections = _check_pages(engine.pages, batch, prepared, log_offset)
         groups = [_without_logged(engine.pages, group, collections, prepared) for group in groups]
         own = _own_records(engine, groups)
         prepared.groups = [_compared(group, own, prepared.others) for group in groups if group.keys]
@@ -205,7 +205,7 @@ def _check_batch(engine: Engine, batch: RowBatch, prepared: _Prepared, position:
     return prepared
 
 
-def _check_pages(reader: PageReader, batch: RowBatch, prepared: _Prepared, position: int) -> dict[bytes, _Unfinished]:
+def _check_pages(reader: PageReader, batch: RowBatch, prepared: _Prepared, log_offset: int) -> dict[bytes, _Unfinished]:
     """Checks the *pages* in a received batch, and adds them to `prepared.pages`. Pages are the pieces in which a large
     collection is sent and stored.
 
@@ -220,7 +220,7 @@ def _check_pages(reader: PageReader, batch: RowBatch, prepared: _Prepared, posit
         if not may_have_pages(pages.key[_PREFIX]):
             raise RecordDamaged("a bucket without pages has got some")
         if not pages.first:
-            name = xxh3_128_digest(b"%b ingested %d %d" % (pages.key, position, number))
+            name = xxh3_128_digest(b"%b ingested %d %d" % (pages.key, log_offset, number))
             fork = Fork()
             collections[pages.key] = _Unfinished(reader.forked(pages.key, fork, Generation(name), []), fork, 0)
         collection = collections.get(pages.key)

@@ -66,7 +66,7 @@ _SMALLER = "smaller-"  # the directory in which the file is copied without its f
 _ROWS_END = b"\xff"  # storage keys begin with a slot below 0x8000
 _DICTIONARY_KEY = b"\xffdictionary"  # the prefix of a bucket follows
 _META_KEY = b"\xffringwise"
-_meta = Struct(">HQ16s")  # format, log position, and a random name of this state
+_meta = Struct(">HQ16s")  # format, log offset, and a random name of this state
 _peak = Struct(">QQ")  # These leaf pages and entries follow the meta row, unless 0.7.0 has written it.
 _head = Struct(">III")
 _CHECKED_AT = 8  # in a value
@@ -88,7 +88,7 @@ class BtreeEngine:
         self._damage = damage or Damage()
         self._path = path
         self._compressors: defaultdict[bytes, Compressor] = defaultdict(Compressor)  # by the prefix of the bucket
-        self.position = 0  # of the log, at the last complete flush
+        self.log_offset = 0  # of the log, at the last complete flush
         self._state = b""
         self._peak = 0, 0  # The tree had so many leaf pages and entries when it was fullest.
         self._page_cache = PageCacheWatch()
@@ -199,10 +199,10 @@ class BtreeEngine:
         used_bytes: int = (pages["branch_pages"] + leaves + pages["overflow_pages"]) * pages["psize"]
         return self.file_bytes - used_bytes
 
-    def write(self, records: Iterable[tuple[bytes, bytes]], position: int) -> None:
+    def write(self, records: Iterable[tuple[bytes, bytes]], log_offset: int) -> None:
         """Writes the (storage key, record) pairs of a flush durably. The record b"" removes its key.
 
-        At the end, the method stores `position`, the offset in the commit log that the flush has reached. The method uses
+        At the end, the method stores `log_offset`, the offset in the commit log that the flush has reached. The method uses
         many transactions, because a single transaction cannot reuse the pages that it frees, and would double the file's
         size. Raises FlushFailed.
         """
@@ -218,9 +218,9 @@ class BtreeEngine:
                 changes = []
                 size = 0
         state = os.urandom(16)
-        self._commit([*changes, (_META_KEY, _meta.pack(FORMAT, position, state) + _peak.pack(*self._peak))])
+        self._commit([*changes, (_META_KEY, _meta.pack(FORMAT, log_offset, state) + _peak.pack(*self._peak))])
         self._note_peak()
-        self.position = position
+        self.log_offset = log_offset
         self._state = state
 
     def occupied(
@@ -388,7 +388,7 @@ class BtreeEngine:
     def _read_meta(self) -> None:
         with self._reading(_META_KEY) as entries:
             meta = entries.get(_META_KEY) or _meta.pack(FORMAT, 0, b"")
-            written, self.position, self._state = _meta.unpack_from(meta)
+            written, self.log_offset, self._state = _meta.unpack_from(meta)
             if written > FORMAT:
                 raise UnknownFormat(f"the storage engine in {self._path}", written, FORMAT)
             if len(meta) >= _meta.size + _peak.size:

@@ -1,6 +1,6 @@
 """The engines on a node's disk, as one `Engine`. The incarnation in a key says which one has the row (S6).
 
-    engine/    RocksDB (lsm.py): buckets of `lsm`, the snapshots of `memory` buckets, hints, summaries, and the log position
+    engine/    RocksDB (lsm.py): buckets of `lsm`, the snapshots of `memory` buckets, hints, summaries, and the log offset
     btree/     LMDB (btree.py): buckets of `btree`. It is made by the first flush that has such rows
 
 A flush has to reach both or none (S2). RocksDB's ingest decides:
@@ -37,7 +37,7 @@ from ringwise.storage.walks.walk import Rows, cut
 
 LSM_DIRECTORY = "engine"
 BTREE_DIRECTORY = "btree"
-_JOURNAL = "journal-"  # the position of its flush follows
+_JOURNAL = "journal-"  # the offset of its flush follows
 _BTREE_ROOM_PARTS = 4  # The B-tree keeps at least one of so many parts of the room, or its deletions could make none.
 
 _BUCKET = slice(2, 2 + BUCKET_BYTES)  # of a storage key
@@ -67,7 +67,7 @@ class Engines:
         self.btree: BtreeEngine | None = None
         self.pages = PageReader(self)
         self._btree_path = path / BTREE_DIRECTORY
-        self._has_journal: bool = self._journal(self.lsm.btree_position).exists()  # the B-tree may lack its rows
+        self._has_journal: bool = self._journal(self.lsm.btree_offset).exists()  # the B-tree may lack its rows
         try:
             self._open_btree(read_only)
         except BaseException:
@@ -75,8 +75,8 @@ class Engines:
             raise
 
     @property
-    def position(self) -> int:
-        return self.lsm.position
+    def log_offset(self) -> int:
+        return self.lsm.log_offset
 
     @property
     def stamp(self) -> int:
@@ -127,7 +127,7 @@ class Engines:
         return size
 
     def unfinished(self) -> Iterator[tuple[bytes, bytes]]:
-        journal = self._journal(self.lsm.btree_position)
+        journal = self._journal(self.lsm.btree_offset)
         if self.btree is not None and journal.exists():
             yield from decode_journal(journal.read_bytes(), str(journal))
 
@@ -255,7 +255,7 @@ class Engines:
         for engine in self._all:
             engine.close()
 
-    def finish_flush(self, tables: LsmWriter | BatchWriter, runs: deque[Pairs], position: int, stamp: int) -> None:
+    def finish_flush(self, tables: LsmWriter | BatchWriter, runs: deque[Pairs], log_offset: int, stamp: int) -> None:
         """Commits a flush of the memtable to both engines. Raises FlushFailed.
 
         `runs` has the rows for the B-tree, in short lists, and `tables` has the rows for RocksDB. The method first saves
@@ -264,15 +264,15 @@ class Engines:
         journal, only RocksDB is written.
         """
         if not runs and not self._has_journal:
-            tables.finish(position, stamp)
+            tables.finish(log_offset, stamp)
             return
         try:
             btree = self.btree = self.btree or self._create_btree()
-            self._write_journal(runs, position)
+            self._write_journal(runs, log_offset)
             self._has_journal = True  # RocksDB may name it even if `finish` fails.
-            tables.finish(position, stamp, btree_position=position)
+            tables.finish(log_offset, stamp, btree_offset=log_offset)
             # Run by run, because to free them all at once would hold the interpreter lock.
-            btree.write((pair for _ in range(len(runs)) for pair in runs.popleft()), position)
+            btree.write((pair for _ in range(len(runs)) for pair in runs.popleft()), log_offset)
             for journal in self._btree_path.glob(_JOURNAL + "*"):
                 journal.unlink()
             self._has_journal = False
@@ -283,19 +283,19 @@ class Engines:
     def _all(self) -> list[LsmEngine | BtreeEngine]:
         return [self.lsm, self.btree] if self.btree else [self.lsm]
 
-    def _journal(self, position: int) -> Path:
-        return self._btree_path / f"{_JOURNAL}{position}"
+    def _journal(self, log_offset: int) -> Path:
+        return self._btree_path / f"{_JOURNAL}{log_offset}"
 
     def _open_btree(self, read_only: bool) -> None:
-        expected = self.lsm.btree_position
+        expected = self.lsm.btree_offset
         file = self._btree_path / DATA_FILE
         if not expected:
             return
         if not file.exists() or not file.stat().st_size:
             raise EngineDamaged(f"{file} is missing or empty, and had the buckets of the engine btree")
         self.btree = BtreeEngine(self._btree_path, read_only, self.damage)
-        if self.btree.position > expected or (self.btree.position < expected and not self._has_journal):
-            raise EngineDamaged(f"{file} is at log position {self.btree.position}, but should be at {expected}")
+        if self.btree.log_offset > expected or (self.btree.log_offset < expected and not self._has_journal):
+            raise EngineDamaged(f"{file} is at log position {self.btree.log_offset}, but should be at {expected}")
 
     def _create_btree(self) -> BtreeEngine:
         self._btree_path.mkdir(exist_ok=True)
@@ -305,7 +305,7 @@ class Engines:
             sync_path(path)
         return BtreeEngine(self._btree_path, damage=self.damage)
 
-    def _write_journal(self, runs: Collection[Pairs], position: int) -> None:
+    def _write_journal(self, runs: Collection[Pairs], log_offset: int) -> None:
         temporary = self._btree_path / f"{_JOURNAL}new"
         try:
             with temporary.open("wb") as file:
@@ -315,7 +315,7 @@ class Engines:
             with suppress(OSError):  # the log needs the space more
                 temporary.unlink()
             raise
-        temporary.rename(self._journal(position))
+        temporary.rename(self._journal(log_offset))
         sync_path(self._btree_path)
 
 
@@ -341,8 +341,8 @@ class _Writer:
         tables = self._tables.replacement()
         return None if tables is None else _Writer(self._engines, tables)
 
-    def finish(self, position: int, stamp: int) -> None:
-        self._engines.finish_flush(self._tables, self._runs, position, stamp)
+    def finish(self, log_offset: int, stamp: int) -> None:
+        self._engines.finish_flush(self._tables, self._runs, log_offset, stamp)
 
     def abort(self) -> None:
         self._tables.abort()
@@ -364,12 +364,12 @@ def decode_journal(data: bytes, name: str) -> Iterator[tuple[bytes, bytes]]:
 
     Raises EngineDamaged if an entry of the file is damaged or missing.
     """
-    offset = 0
+    file_offset = 0
     with suppress(msgspec.DecodeError):
         for number, entry in enumerate(read_entries(data, name)):
-            if (entry.position, entry.offset) != (number, offset):
+            if (entry.offset, entry.file_offset) != (number, file_offset):
                 break
-            offset = entry.end_offset
+            file_offset = entry.file_end
             run = _decode_run(entry.payload)
             if not run:
                 return

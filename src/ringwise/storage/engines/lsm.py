@@ -1,7 +1,7 @@
 """The `lsm` engine: RocksDB, an LSM tree (O'Neil et al. 1996), which gets whole SSTables (lsm_writers.py).
 
 RocksDB's own log is not used. The last key of a flush is a meta key, which sorts behind every storage key and has the commit
-log's position. A flush is one edit of RocksDB's manifest, so records and position are durable together or not at all (S2).
+log's offset. A flush is one edit of RocksDB's manifest, so records and offset are durable together or not at all (S2).
 
 rocksdict 0.3 releases the interpreter lock only in `get` with a list, `flush`, `compact_range` and `close`. Its other calls stop
 the event loop for as long as they take, in whichever thread they run. This is how each is kept from waiting:
@@ -86,7 +86,7 @@ _WHOLE_FORMAT = 1
 _META_KEY = b"\xffringwise"  # behind all storage keys, which begin with a slot below 0x8000
 _LOST_KEY = _META_KEY + b"-lost"  # the lost ranges, in format 2
 _SIZES_KEY = _META_KEY + b"-sizes"  # record_sizes.py, for all engines; older versions do not look at it
-_meta = Struct(">HQQ")  # format, log position, greatest stamp; then `btree_position` as u64, if there is one
+_meta = Struct(">HQQ")  # format, log offset, greatest stamp; then `btree_offset` as u64, if there is one
 _STAGING = "staging"
 _CONFIG = "rocksdict-config.json"
 _ENGINE_FILES = re.compile(
@@ -110,9 +110,9 @@ class LsmEngine:
     """The storage engine `lsm`: a RocksDB in a directory of its own. Methods that `Engine` also has keep the contract given
     there.
 
-    A *flush* writes the rows of the node's own memtable to this database. Each flush also stores three numbers: `position` is
-    the offset that the flush has reached in the commit log, `stamp` is the greatest timestamp so far, and `btree_position` is
-    the `position` of the last flush that also wrote to the node's B-tree engine. A *lost range* is a range of keys whose rows
+    A *flush* writes the rows of the node's own memtable to this database. Each flush also stores three numbers: `log_offset` is
+    the offset that the flush has reached in the commit log, `stamp` is the greatest timestamp so far, and `btree_offset` is
+    the `log_offset` of the last flush that also wrote to the node's B-tree engine. A *lost range* is a range of keys whose rows
     were in a damaged block.
     """
 
@@ -168,8 +168,8 @@ class LsmEngine:
         self._dropped: list[tuple[bytes, bytes]] = []  # deleted ranges that may be only in RocksDB's memtable
         # These are such ranges of dropped slots. None may be lost before its flush, and none repeated after it (T4).
         self._dropped_slots: list[tuple[bytes, bytes]] = []
-        # `btree_position` is that of the last flush with rows for the B-tree (engines.py).
-        self._position, self._stamp, self.btree_position = self._read_meta()
+        # `btree_offset` is that of the last flush with rows for the B-tree (engines.py).
+        self._log_offset, self._stamp, self.btree_offset = self._read_meta()
         self.sizes = RecordSizes()
         with suppress(ReadFailed):  # reads fill the table again
             self.sizes = RecordSizes(*self.get_many([_SIZES_KEY]))
@@ -178,8 +178,8 @@ class LsmEngine:
             self._start_compactions()
 
     @property
-    def position(self) -> int:
-        return self._position
+    def log_offset(self) -> int:
+        return self._log_offset
 
     @property
     def stamp(self) -> int:
@@ -370,7 +370,7 @@ class LsmEngine:
         options.set_disable_auto_compactions(True)
 
         def meta(lost: list[LostRange]) -> dict[bytes, bytes]:
-            return self.meta_rows(self._position, self._stamp, self.btree_position, lost)
+            return self.meta_rows(self._log_offset, self._stamp, self.btree_offset, lost)
 
         def install() -> None:
             self.damage.add_lost(salvage.lost)
@@ -396,7 +396,7 @@ class LsmEngine:
         The node rebuilds its Merkle trees, key counts and expiry index at its next start. Raises FlushFailed.
         """
         self.damage.set_lost([ALL_SUMMARIES])
-        self.flush().finish(self._position, self._stamp)
+        self.flush().finish(self._log_offset, self._stamp)
 
     def empty(self) -> bool:
         try:
@@ -428,7 +428,7 @@ class LsmEngine:
         with self._lock:
             self._ahead.read(first_key, _META_KEY, 0)
 
-    def ingest(self, files: Mapping[Path, Span], position: int, stamp: int, btree_position: int) -> None:
+    def ingest(self, files: Mapping[Path, Span], log_offset: int, stamp: int, btree_offset: int) -> None:
         """Adds the SSTables of a flush to the database atomically. `files` maps the path of each SSTable to its first and
         last key. After a failure, the caller must not delete those that are in `kept_files`.
         """
@@ -444,10 +444,10 @@ class LsmEngine:
                     self.kept_files += files
                     self._must_reopen = True
                 raise
-            self._position, self._stamp, self.btree_position = position, stamp, btree_position
+            self._log_offset, self._stamp, self.btree_offset = log_offset, stamp, btree_offset
             self._compact_if_room()
 
-    def write(self, batch: WriteBatch, position: int, stamp: int, btree_position: int) -> None:
+    def write(self, batch: WriteBatch, log_offset: int, stamp: int, btree_offset: int) -> None:
         """Writes the rows of a flush to RocksDB's own memtable atomically, and has RocksDB write that memtable to disk.
 
         The method holds Python's global interpreter lock while it copies the rows of `batch`, but not while it waits for the
@@ -457,19 +457,19 @@ class LsmEngine:
         with self._lock, self._noting_failure():
             self._db.write(batch, self._unlogged)
             self._db.flush()
-            self._position, self._stamp, self.btree_position = position, stamp, btree_position
+            self._log_offset, self._stamp, self.btree_offset = log_offset, stamp, btree_offset
             self._compact_if_room()
 
     def meta_rows(
-        self, position: int, stamp: int, btree_position: int, newly_lost: Sequence[LostRange] = ()
+        self, log_offset: int, stamp: int, btree_offset: int, newly_lost: Sequence[LostRange] = ()
     ) -> dict[bytes, bytes]:
         """Returns the rows of metadata that each flush writes last, in ascending order of their keys.
 
-        One row has `position`, `stamp` and `btree_position`. A second row has the lost ranges, including `newly_lost`, if
+        One row has `log_offset`, `stamp` and `btree_offset`. A second row has the lost ranges, including `newly_lost`, if
         there are any. A third row has the size of each hash slot's largest record, if any record is large.
         """
         lost = [*self.damage.lost, *newly_lost]
-        meta = _meta.pack(FORMAT if lost else _WHOLE_FORMAT, position, stamp) + btree_position.to_bytes(8, "big")
+        meta = _meta.pack(FORMAT if lost else _WHOLE_FORMAT, log_offset, stamp) + btree_offset.to_bytes(8, "big")
         rows = {_META_KEY: meta}
         if lost:
             rows[_LOST_KEY] = msgspec.msgpack.encode(lost)
@@ -603,7 +603,7 @@ class LsmEngine:
             self._must_reopen = False
             with self._noting_failure():
                 if meta := self._db.get(_META_KEY):
-                    self._position, self._stamp, self.btree_position = self._decode_meta(meta)
+                    self._log_offset, self._stamp, self.btree_offset = self._decode_meta(meta)
 
     @contextmanager
     def _noting_failure(self) -> Iterator[None]:
@@ -666,7 +666,7 @@ class LsmEngine:
                 config.unlink()
 
     def _read_meta(self) -> tuple[int, int, int]:
-        """Returns the `position`, `stamp` and `btree_position` that the last flush has stored. Also loads the lost ranges
+        """Returns the `log_offset`, `stamp` and `btree_offset` that the last flush has stored. Also loads the lost ranges
         into `damage`.
         """
         try:
@@ -685,10 +685,10 @@ class LsmEngine:
     def _decode_meta(self, meta: bytes) -> tuple[int, int, int]:
         if len(meta) < _meta.size:
             raise EngineDamaged(f"the log position in {self._path} is cut short")
-        written, position, stamp = _meta.unpack_from(meta)
+        written, log_offset, stamp = _meta.unpack_from(meta)
         if written > FORMAT:
             raise UnknownFormat(f"the storage engine in {self._path}", written, FORMAT)
-        return position, stamp, int.from_bytes(meta[_meta.size :], "big")
+        return log_offset, stamp, int.from_bytes(meta[_meta.size :], "big")
 
 
 @contextmanager

@@ -31,13 +31,13 @@ Span = tuple[bytes, bytes]  # the first and the last key of a file
 class Database(Protocol):
     """What a writer needs of `LsmEngine`."""
 
-    btree_position: int
+    btree_offset: int
     kept_files: list[Path]
 
-    def meta_rows(self, position: int, stamp: int, btree_position: int) -> dict[bytes, bytes]: ...
+    def meta_rows(self, log_offset: int, stamp: int, btree_offset: int) -> dict[bytes, bytes]: ...
     def read_for_ingest(self, file: Path, first_key: bytes) -> None: ...
-    def ingest(self, files: Mapping[Path, Span], position: int, stamp: int, btree_position: int) -> None: ...
-    def write(self, batch: WriteBatch, position: int, stamp: int, btree_position: int) -> None: ...
+    def ingest(self, files: Mapping[Path, Span], log_offset: int, stamp: int, btree_offset: int) -> None: ...
+    def write(self, batch: WriteBatch, log_offset: int, stamp: int, btree_offset: int) -> None: ...
 
 
 class LsmWriter:
@@ -71,15 +71,15 @@ class LsmWriter:
         batch_s = self._rows / _BATCH_ROWS_PER_S + self._bytes / _BATCH_BYTES_PER_S
         return BatchWriter(self._engine) if perf_counter() - began_s > max(_SLOW_SYNC_S, batch_s) else None
 
-    def finish(self, position: int, stamp: int, btree_position: int = 0) -> None:
-        btree_position = btree_position or self._engine.btree_position
+    def finish(self, log_offset: int, stamp: int, btree_offset: int = 0) -> None:
+        btree_offset = btree_offset or self._engine.btree_offset
         with flushing():
-            self._write([*self._engine.meta_rows(position, stamp, btree_position).items()])
+            self._write([*self._engine.meta_rows(log_offset, stamp, btree_offset).items()])
             for file, writer in self._writers.items():
                 sync_path(file)
                 writer.finish()
                 self._engine.read_for_ingest(file, self._spans[file][0])
-            self._engine.ingest(self._spans, position, stamp, btree_position)
+            self._engine.ingest(self._spans, log_offset, stamp, btree_offset)
 
     def abort(self) -> None:
         for file in self._writers.keys() - self._engine.kept_files:
@@ -140,11 +140,11 @@ class BatchWriter:
     def replacement(self) -> None:
         return None
 
-    def finish(self, position: int, stamp: int, btree_position: int = 0) -> None:
-        btree_position = btree_position or self._engine.btree_position
+    def finish(self, log_offset: int, stamp: int, btree_offset: int = 0) -> None:
+        btree_offset = btree_offset or self._engine.btree_offset
         with flushing():
-            self.add([*self._engine.meta_rows(position, stamp, btree_position).items()])
-            self._engine.write(self._batch, position, stamp, btree_position)
+            self.add([*self._engine.meta_rows(log_offset, stamp, btree_offset).items()])
+            self._engine.write(self._batch, log_offset, stamp, btree_offset)
 
     def abort(self) -> None:
         self._batch = WriteBatch(raw_mode=True)

@@ -130,7 +130,7 @@ def _check_node(disk: OsDisk, progress: Progress) -> list[Finding]:
         with _checking(findings, "commit log", remedy if engine is None else _go_on(remedy, disk.path)) as finding:
             if engine is None:
                 raise DataLost("it cannot be checked, because only the engines know where it has to begin")
-            log = read_log(disk, segments_of(disk), engine.position, decode_chunk, repair=False)[0]
+            log = read_log(disk, segments_of(disk), engine.log_offset, decode_chunk, repair=False)[0]
             if identity is not None:
                 identity.check_log()
                 identity.check_log_end(log.end)

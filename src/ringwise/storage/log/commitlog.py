@@ -1,18 +1,18 @@
 """The commit log: the store appends the writes of a turn to it before any reply is sent (S2, S3).
 
-The log is endless and append-only. A *position* counts its bytes from the first start on, and never goes back. (After a torn end,
+The log is endless and append-only. An *offset* counts its bytes from the first start on, and never goes back. (After a torn end,
 it goes on from where the engine is.) The log is cut into segments, files `commit-<number>.log`.
 
     |- removed -|------ in the engine ------|------ in the memtable ------|
-                segment 7        segment 8  ^ flushed      segment 9      ^ position      segment 10: empty, ready
+                segment 7        segment 8  ^ flushed      segment 9      ^ offset        segment 10: empty, ready
                                                                 ^ synced
 
 Invariants
 * One `append` a turn is one write to one file. It returns when the system has all of it.
 * A failed sync ends writing for good (S3): `failed` is the reason, and nothing is tried again. The same holds for a failed write,
   unless it found no room. Then the log keeps the chunks, and `resume` appends them before anything newer.
-* `synced` covers only what a finished sync covers: the position at which that sync *began*.
-* Only whole segments are removed, the oldest first, and only below the position that the engine holds.
+* `synced` covers only what a finished sync covers: the offset at which that sync *began*.
+* Only whole segments are removed, the oldest first, and only below the offset that the engine holds.
 * The two newest files are never removed. The last writes are in the older one of them, so a start notices its loss.
 * Only `append` touches a file on the event loop. A worker creates and removes segments, and it or the kernel syncs them.
 """
@@ -44,14 +44,14 @@ class Recovery(NamedTuple):
     """What a start has found in the commit log."""
 
     entries: int  # how many entries were replayed
-    end: int  # position at which the log goes on
+    end: int  # offset at which the log goes on
     torn_bytes: int  # These bytes were cut off the log's end. They were never durable.
 
 
 class CommitLog:
     """The open commit log of one data directory.
 
-    The log is a series of files, its *segments*. Each entry has one *chunk*, an encoded batch of writes. A *position* is a
+    The log is a series of files, its *segments*. Each entry has one *chunk*, an encoded batch of writes. An *offset* is a
     byte offset in the whole log, counted across all segments. A *worker* is a thread beside the event loop.
     """
 
@@ -64,7 +64,7 @@ class CommitLog:
         on_failed: Callable[[BaseException], None],
         segment_bytes: int,
     ) -> None:
-        """Opens the log, calls `replay` with each chunk from the position `flushed` on, and begins a new segment.
+        """Opens the log, calls `replay` with each chunk from the offset `flushed` on, and begins a new segment.
 
         If a crash has left half-written entries at the end of the log, they are cut off. `on_failed` is called with the error
         when a later operation on the log's files fails.
@@ -77,11 +77,11 @@ class CommitLog:
         self._unwritten: list[bytes] | None = None  # chunks that wait for room on the disk
         names = segments_of(disk)
         self.recovery, self._segments = read_log(disk, names, flushed, replay, repair=True)
-        self.position = self.synced = self.recovery.end
+        self.offset = self.synced = self.recovery.end
         self._number = _number_of(names[-1]) if names else 0
         self._full_files: list[File] = []  # the files of full segments that are not synced yet
         self.syncing = False
-        self._flushed = -1  # the position that the last call of `cut` got
+        self._flushed = -1  # the offset that the last call of `cut` got
         self._closed = False
         self._creating = False  # A worker is creating the next segment.
         self._next: tuple[str, File] | None = self._create_segment()
@@ -90,14 +90,14 @@ class CommitLog:
     @property
     def size_bytes(self) -> int:
         """Returns the size of all segments that are not removed yet."""
-        return self.position - self._segments[0][1]
+        return self.offset - self._segments[0][1]
 
     @property
     def waits_for_room(self) -> bool:
         return self._unwritten is not None
 
     def append(self, chunks: Sequence[bytes]) -> int:
-        """Appends the chunks in one write, and returns the new end position of the log.
+        """Appends the chunks in one write, and returns the new end offset of the log.
 
         Raises WritingEnded if this write or an earlier one has failed. If the disk is only full, the log keeps the chunks for
         `resume`.
@@ -107,23 +107,23 @@ class CommitLog:
                 self._unwritten += chunks
             raise WritingEnded(f"the commit log takes no writes since: {self.failed}")
         if not chunks:
-            return self.position
-        position = self.position
+            return self.offset
+        offset = self.offset
         synced = self.synced
         parts: list[bytes] = []
         for chunk in chunks:
-            parts.append(header(chunk, position, synced))
+            parts.append(header(chunk, offset, synced))
             parts.append(chunk)
-            position += HEADER_BYTES + len(chunk)
+            offset += HEADER_BYTES + len(chunk)
         try:
             self._file.append(parts)
         except OSError as error:
             self._fail(error, list(chunks) if error.errno in _NO_ROOM and self._undo_append() else None)
             raise WritingEnded(f"writing to the commit log failed: {error}") from error
-        self.position = position
-        if position - self._segment_start >= self._segment_bytes:
+        self.offset = offset
+        if offset - self._segment_start >= self._segment_bytes:
             self.end_segment()
-        return position
+        return offset
 
     def end_segment(self) -> None:
         """Switches to the next segment, so that the present segment can be removed after the next flush of the memtable.
@@ -134,7 +134,7 @@ class CommitLog:
         if self._next is None:
             if not self._creating:
                 self._prepare_segment()
-        elif self.position > self._segment_start:
+        elif self.offset > self._segment_start:
             self._full_files.append(self._file)
             self._begin_segment()
             self.sync()
@@ -160,18 +160,18 @@ class CommitLog:
         if self._full_files:  # until they are synced and closed, their space cannot be freed
             is_due = self.failed is None or self.waits_for_room
         else:
-            is_due = self.failed is None and self.synced != self.position
+            is_due = self.failed is None and self.synced != self.offset
         if self.syncing or not is_due:
             return
         self.syncing = True
         full_files = self._full_files
         self._full_files = []
-        done = partial(self._sync_done, self.position, full_files)
+        done = partial(self._sync_done, self.offset, full_files)
         if full_files or start is None or not start(self._file, done):
             self._worker.submit(partial(_sync_all, [*full_files, self._file]), done)
 
     def cut(self, flushed: int) -> None:
-        """Has a worker remove the segments that end at or below the position `flushed`, up to which the storage engine has
+        """Has a worker remove the segments that end at or below the offset `flushed`, up to which the storage engine has
         all writes.
 
         The two newest files always stay.
@@ -185,7 +185,7 @@ class CommitLog:
             self._worker.submit(partial(_remove_all, self._disk, names), self._remove_done)
 
     def close(self) -> int:
-        """Syncs and closes the log, and returns its end position. The worker must be idle.
+        """Syncs and closes the log, and returns its end offset. The worker must be idle.
 
         Raises WritingEnded if an earlier write or sync has failed, because the log is incomplete then.
         """
@@ -195,13 +195,13 @@ class CommitLog:
             if self.failed is not None:
                 raise WritingEnded(f"the commit log is incomplete since: {self.failed}")
             _sync_all(files)
-            self.synced = self.position
+            self.synced = self.offset
         finally:
             if self._next is not None:
                 files.append(self._next[1])
             for file in files:
                 file.close()
-        return self.position
+        return self.offset
 
     def _fail(self, error: BaseException, unwritten: list[bytes] | None = None) -> None:
         """Makes the log refuse writes, and passes the error to the callback `on_failed` (S3).
@@ -217,10 +217,10 @@ class CommitLog:
     def _undo_append(self) -> bool:
         """Cuts off the bytes that a failed append may have written, and returns whether that has succeeded.
 
-        The entries of that append will be written again at the same position.
+        The entries of that append will be written again at the same offset.
         """
         try:
-            self._file.cut(self.position - self._segment_start)
+            self._file.cut(self.offset - self._segment_start)
         except OSError:
             return False
         return True
@@ -234,8 +234,8 @@ class CommitLog:
         assert self._next is not None
         name, self._file = self._next
         self._number += 1
-        self._segments.append((name, self.position))
-        self._segment_start = self.position
+        self._segments.append((name, self.offset))
+        self._segment_start = self.offset
         self._next = None
         self._prepare_segment()
 
@@ -254,14 +254,14 @@ class CommitLog:
             self._next = segment
             self.cut(self._flushed)
 
-    def _sync_done(self, position: int, full_files: list[File], error: BaseException | None) -> None:
+    def _sync_done(self, offset: int, full_files: list[File], error: BaseException | None) -> None:
         self.syncing = False
         if error is not None:
             self._fail(error)
             return
         for file in full_files:
             file.close()
-        self.synced = position
+        self.synced = offset
         if self._full_files:
             self.sync()
 
@@ -293,7 +293,7 @@ def check_segments(disk: Disk) -> None:
 def cut_at_gap(disk: Disk, flushed: int) -> None:
     """Cuts the commit log off at its first missing or damaged entry. All later entries are discarded, even synced ones (T8).
 
-    Damage below the log position `flushed` is ignored, because the storage engine has those writes. The function then adds
+    Damage below the log offset `flushed` is ignored, because the storage engine has those writes. The function then adds
     two empty log files, because `check_segments` requires the two newest files to exist.
     """
     names = segments_of(disk)
@@ -320,22 +320,22 @@ def read_log(
     repair: bool,
     gives_up: bool = False,
 ) -> tuple[Recovery, list[tuple[str, int]]]:
-    """Reads the commit log's files `names`, and calls `replay` with the payload of each entry from the log position `flushed`
+    """Reads the commit log's files `names`, and calls `replay` with the payload of each entry from the log offset `flushed`
     on.
 
     The replay stops at the first missing or invalid entry. Returns a `Recovery`, which tells where the log ends, and a (name,
-    first position) pair for each file with valid entries. With `repair`, the function cuts off everything behind the last
+    first offset) pair for each file with valid entries. With `repair`, the function cuts off everything behind the last
     valid entry that it has accepted, and syncs the files.
 
     Raises LogDamaged if entries that had been synced are lost, or if bytes were inserted into a file or removed from it. With
     `gives_up`, the log just ends at such damage. Raises LogUnreadable if `replay` cannot decode an entry.
     """
     sizes: dict[str, int] = {}
-    starts: dict[str, int] = {}  # position of the first entry, by file
+    starts: dict[str, int] = {}  # offset of the first entry, by file
     valid_sizes: dict[str, int] = {}  # up to the end of the last valid entry, by file
     replayed = 0
-    end = 0  # position behind the last valid entry
-    gap: tuple[str, int, int] | None = None  # file, offset, position
+    end = 0  # offset behind the last valid entry
+    gap: tuple[str, int, int] | None = None  # file, offset in the file, offset in the log
     for name in names:
         data = disk.read(name)
         sizes[name] = len(data)
@@ -345,8 +345,8 @@ def read_log(
             is_shifted = entry.segment_start < end if segment_start is None else entry.segment_start != segment_start
             if is_shifted and entry.end <= expected:
                 continue  # The engine or the replay has it already.
-            is_misplaced = is_shifted and not end < flushed == entry.position  # A shift below `flushed` loses nothing.
-            if gap is None and (is_misplaced or entry.position > expected):
+            is_misplaced = is_shifted and not end < flushed == entry.offset  # A shift below `flushed` loses nothing.
+            if gap is None and (is_misplaced or entry.offset > expected):
                 gap = (name, valid_sizes.get(name, 0), expected)
                 if is_misplaced and not gives_up:
                     raise LogDamaged(*gap)
@@ -355,16 +355,16 @@ def read_log(
                     raise LogDamaged(*gap)
                 continue
             if entry.end > flushed:
-                if entry.position < flushed:  # impossible, because a flush ends between two entries
-                    raise LogDamaged(name, entry.offset, entry.position)
+                if entry.offset < flushed:  # impossible, because a flush ends between two entries
+                    raise LogDamaged(name, entry.file_offset, entry.offset)
                 try:
                     replay(entry.payload)
                 except UNDECODABLE as error:
-                    raise LogUnreadable(name, entry.offset, error) from error
+                    raise LogUnreadable(name, entry.file_offset, error) from error
                 replayed += 1
-            starts.setdefault(name, entry.position)
+            starts.setdefault(name, entry.offset)
             end = entry.end
-            valid_sizes[name] = entry.end_offset
+            valid_sizes[name] = entry.file_end
             segment_start = entry.segment_start
     torn_bytes = sum(sizes.values()) - sum(valid_sizes.values())
     result = Recovery(replayed, max(end, flushed), torn_bytes), list(starts.items())

@@ -30,7 +30,7 @@ def find_lost_log(disk: Disk, identity: Identity, engine: Engine) -> LostLog | N
     """
     replay = Replay(engine, empty_tables())
     try:
-        log = read_log(disk, segments_of(disk), engine.position, replay.apply, repair=False)[0]
+        log = read_log(disk, segments_of(disk), engine.log_offset, replay.apply, repair=False)[0]
         identity.check_log()
         identity.check_log_end(log.end)
     except (LogMissing, LogDamaged) as error:
@@ -44,4 +44,4 @@ def give_up_log(disk: Disk, identity: Identity, engine: Engine) -> None:
     If a crash interrupts this function, it can safely be called again.
     """
     identity.forget_log()
-    cut_at_gap(disk, engine.position)
+    cut_at_gap(disk, engine.log_offset)

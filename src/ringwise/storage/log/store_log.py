@@ -20,7 +20,7 @@ ROOM_BYTES = 64 * MEBIBYTE  # a segment of the log: with so much free space, a f
 class StoreLog:
     """The base class of `Store` that syncs the commit log, and tells whether writes are durable.
 
-    A *position* is a byte offset in the whole log, counted across all of the log's files.
+    An *offset* is a byte offset in the whole log, counted across all of the log's files.
     """
 
     _log: CommitLog
@@ -34,7 +34,7 @@ class StoreLog:
         start_sync: StartSync | None,
     ) -> None:
         self.sync_mode: str = sync_mode
-        self._batch_end = 0  # In sync mode `batch`, the last write that needs the disk ends at this position.
+        self._batch_end = 0  # In sync mode `batch`, the last write that needs the disk ends at this offset.
         self._is_overdue = False  # The sync under way has taken longer than SYNC_EVERY_MS.
         self.failed = False
         self.failure = ""
@@ -50,19 +50,19 @@ class StoreLog:
         self._slow_run_ms = self._slow_until_ms = 0.0
 
     @property
-    def position(self) -> int:
-        """Returns the end position of the commit log."""
-        return self._log.position
+    def log_offset(self) -> int:
+        """Returns the end offset of the commit log."""
+        return self._log.offset
 
     @property
     def synced(self) -> int:
-        """Returns the position up to which the commit log is durable."""
+        """Returns the offset up to which the commit log is durable."""
         return self._log.synced
 
     @property
     def awaited(self) -> int:
-        """Returns the position up to which the log must be durable before the node acknowledges what it has logged so far."""
-        return self._log.position if self._is_overdue else self._batch_end
+        """Returns the offset up to which the log must be durable before the node acknowledges what it has logged so far."""
+        return self._log.offset if self._is_overdue else self._batch_end
 
     @property
     def slow_sync_ms(self) -> float:
@@ -73,7 +73,7 @@ class StoreLog:
 
     def sync_soon(self) -> None:
         """Asks for a sync of everything that is in the log now, which may otherwise wait for a second."""
-        self._wanted = self._log.position
+        self._wanted = self._log.offset
 
     @property
     def log_bytes(self) -> int:
@@ -108,7 +108,7 @@ class StoreLog:
     def _time_sync(self, began_ms: float, synced: int) -> None:
         """Measures how long the sync that began at `began_ms` has taken so far, and updates `slow_sync_ms`.
 
-        `synced` is the position up to which the log was durable when that sync began.
+        `synced` is the offset up to which the log was durable when that sync began.
         """
         now_ms = self._clock_ms()
         sync_ms = now_ms - began_ms

@@ -7,7 +7,7 @@
                with the ingested rows (storage/bulk/),
                then the summaries (summaries/rows.py)
     FINISHING  the engine syncs the SSTables, and takes     in a worker
-               them in with the log position, in one step;
+               them in with the log offset, in one step;
                if syncs are slow, WRITING begins again
     MOVING     from the frozen memtable into the cache      on the loop, a few records at a time
 
@@ -57,7 +57,7 @@ class Flush:
         ingested: IngestedRows,
         summaries: Callable[[], Iterator[Pairs]],
         pages: PageFlush,
-        position: int,
+        log_offset: int,
         engine: Engine,
         worker: Worker,
         cache: RecordCache,
@@ -74,7 +74,7 @@ class Flush:
         self.emptied: list[dict[bytes, bytes]] = []  # the empty tables, once the flush is complete
         self._summaries = summaries
         self._pages = pages
-        self._position = position
+        self._log_offset = log_offset
         self._stamp = max(engine.stamp, ingested.stamp)
         self._worker = worker
         self._cache = cache
@@ -152,7 +152,7 @@ class Flush:
         """
         replacement = writer.replacement()
         if replacement is None:
-            writer.finish(self._position, self._stamp)
+            writer.finish(self._log_offset, self._stamp)
         return replacement
 
     def _runs(self) -> Iterator[Pairs]:

@@ -11,7 +11,7 @@ To its readers and writers, the store has lost all rows of the slots in that one
 memtable as usual. Hints and the rows of `memory` buckets stay, because no Merkle root tells of them.
 
 Invariants
-* At the drop, the memtable has no row of the slots. So the log above the position of that flush has none from before the drop,
+* At the drop, the memtable has no row of the slots. So the log above the offset of that flush has none from before the drop,
   and a replay brings none back.
 * The engine loses no row before that flush has ended. A crash until then undoes the whole drop. After a later one, the rows
   are still hidden, and the start goes on with the purge. So nobody sees a head whose pages are gone.

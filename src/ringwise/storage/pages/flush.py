@@ -49,7 +49,7 @@ class PageFlush:
         stagings: list[Staging],
         reader: PageReader,
         free_list: FreeList,
-        position: int,
+        log_offset: int,
         now_ms: float,
         may_page: bool,
         on_stored: Callable[[int, bytes], None],
@@ -64,7 +64,7 @@ class PageFlush:
         self._tables = tables
         self._reader = reader
         self._free_list = NextFreeList(free_list, now_ms)
-        self._position = position
+        self._log_offset = log_offset
         self._may_page = may_page
         self._unprepared = {**paged, **damaged}
         self._damaged = damaged
@@ -138,14 +138,14 @@ class PageFlush:
             self._prepare(*next(reversed(self._unprepared.items())))
             self._unprepared.popitem()
         for key, trees, _ in self._stagings[len(self._staged) :]:
-            unique = b"%d %d" % (self._position, len(self._staged))
+            unique = b"%d %d" % (self._log_offset, len(self._staged))
             try:
                 self._staged.append(StagingWriter(self._reader, key, trees, unique, self._free_list))
             except PageUnreadable as fault:
                 self._staged.append(fault)
 
     def _writer(self, key: bytes, record: bytes) -> CollectionWriter:
-        return CollectionWriter(self._reader, key, record, self._position, self._free_list, self._may_have_pages(key))
+        return CollectionWriter(self._reader, key, record, self._log_offset, self._free_list, self._may_have_pages(key))
 
     def has_prepared(self, key: bytes) -> bool:
         return key in self._writers

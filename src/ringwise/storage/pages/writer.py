@@ -157,7 +157,7 @@ class CollectionWriter(_PageWriter):
     """
 
     def __init__(
-        self, reader: PageReader, key: bytes, record: bytes, position: int, free_list: NextFreeList, may_page: bool
+        self, reader: PageReader, key: bytes, record: bytes, log_offset: int, free_list: NextFreeList, may_page: bool
     ) -> None:
         state = heads.collection_in(record)
         state = state and in_latest_snapshot(state)
@@ -168,7 +168,7 @@ class CollectionWriter(_PageWriter):
         self._after = Snapshot()
         self._taken = PageSet()  # the pages to take off the free list
         if state is not None and may_page and not heads.is_inline(state) and heads.gets_head(state):
-            self.row = self._write_pages(state, position)
+            self.row = self._write_pages(state, log_offset)
         elif state is not None:
             self._trees = [tree.with_root(_in_memory(tree, tree.root), self._after) for tree in state.trees]
             self.row = as_one_row(self._with_trees(), may_page)
@@ -225,14 +225,14 @@ class CollectionWriter(_PageWriter):
         state = heads.collection_in(self.record)
         return self.record if state is None else heads.with_collection(self.record, with_trees(state, self._trees))
 
-    def _write_pages(self, state: IndexedCollection, position: int) -> bytes:
+    def _write_pages(self, state: IndexedCollection, log_offset: int) -> bytes:
         """Adds the collection's new pages to `pages`, and returns its encoded head."""
         trees = state.trees
         own = self._own
-        generation, roots = self._write(trees, b"%b%d" % (state[CHECKSUM], position), self._token)
+        generation, roots = self._write(trees, b"%b%d" % (state[CHECKSUM], log_offset), self._token)
         if own is not None and own is not self._stored:
             # Other states have counted on from the same one, and no two heads may have the same generation.
-            generation = structs.replace(generation, flushes=generation.flushes + position)
+            generation = structs.replace(generation, flushes=generation.flushes + log_offset)
             self._kept = set()
             free = self._free_list.pages_of(own.prefix)
             for tree in trees:

@@ -7,7 +7,7 @@
     fe 'y' 000000 | bucket 6 | group u16         the notes of expired keys (expired.py)
 
 A flush writes the rows that have changed. These keys sort behind all storage keys, so release 0.3.0 does not see them. If it has
-flushed since, the position in the head is not that of the engine, and all summaries are made anew.
+flushed since, the offset in the head is not that of the engine, and all summaries are made anew.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _CHECK_MASK = (1 << 64) - 1
 
 
 class Head(msgspec.Struct, array_like=True):
-    position: int = 0  # the log position of the flush that wrote this head
+    log_offset: int = 0  # the log offset of the flush that wrote this head
     check: int = 0  # the lower bits of the sum of all counts: a row that is missing or left over changes it
     unknown: bytes = b""  # a byte for each slot, without the zeros at the end
     scrub_slot: int = 0  # where the scrub goes on
@@ -57,7 +57,7 @@ class FrozenSummaries:
     def __init__(self, summaries: Summaries, head: Head) -> None:
         """Freezes the changed summaries for a flush, and removes the summaries of empty buckets from `summaries`.
 
-        `head` is the header row that is stored with the summaries. The caller sets its log position and the progress of the
+        `head` is the header row that is stored with the summaries. The caller sets its log offset and the progress of the
         background check of records. This method computes the other fields, such as a checksum of the counts.
         """
         self._expiry_index = summaries.expiry_index.freeze()
@@ -122,7 +122,7 @@ def load(engine: Engine, summaries: Summaries) -> Head:
             summaries.expired.load_unsized(*row)
         summaries.expired.latest_ms = head.noted_ms or 0
         summaries.expiry_index.is_parking = summaries.parked.find_first()
-        is_right = (head.position, head.check) == (engine.position, _check(summaries)) and (heads or engine.empty())
+        is_right = (head.log_offset, head.check) == (engine.log_offset, _check(summaries)) and (heads or engine.empty())
     except (ReadFailed, *UNDECODABLE):  # the scrub reads the records, and reports the damage that matters
         head = Head()
         is_right = False

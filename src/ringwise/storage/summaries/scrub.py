@@ -90,13 +90,13 @@ class Scrub:
         self._again_ms = 0.0
         self._healings += 1
 
-    def freeze(self, position: int) -> Head:
+    def freeze(self, log_offset: int) -> Head:
         """Returns the header row that a flush stores with the summaries.
 
-        The row has the scrub's progress and `position`, the offset in the commit log up to which the flush reaches.
+        The row has the scrub's progress and `log_offset`, the offset in the commit log up to which the flush reaches.
         """
         self._unflushed = 0
-        return Head(position, scrub_slot=self._slot, scrubbed_ms=self._ended_ms)
+        return Head(log_offset, scrub_slot=self._slot, scrubbed_ms=self._ended_ms)
 
     def step(self) -> None:
         """Begins to read the next rows, if a pass is due or a summary is unknown, and the budget for background work allows

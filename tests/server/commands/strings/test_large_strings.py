@@ -58,7 +58,7 @@ class Meter:
         return self._logged() - logged, self.sent, self.copied
 
     def _logged(self):
-        return sum(store.position for store in self.cluster.stores)
+        return sum(store.log_offset for store in self.cluster.stores)
 
 
 LINES = [

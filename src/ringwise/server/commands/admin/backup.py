@@ -86,11 +86,11 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Value
         case b"NOTES", []:
             node.restore.check_backup(name)
             return node.restore.notes.encode()
-        case b"ROWS", [stream, position, size, piece]:
-            wait(partial(node.restore.take_piece, name, stream, integer_of(position), integer_of(size), piece))
+        case b"ROWS", [stream, offset, size, piece]:
+            wait(partial(node.restore.take_piece, name, stream, integer_of(offset), integer_of(size), piece))
             return DONE
-        case b"COMMIT", [stream, position, note]:
-            wait(partial(node.restore.end_task, name, stream, integer_of(position), _note_in(note)))
+        case b"COMMIT", [stream, offset, note]:
+            wait(partial(node.restore.end_task, name, stream, integer_of(offset), _note_in(note)))
             return DONE
         case b"FORGET", []:
             wait(partial(node.restore.forget_tasks, name))
