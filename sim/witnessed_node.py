@@ -12,7 +12,7 @@ from ringwise.core.data.causal_context import Context
 from ringwise.core.data.collections.collection_changes import covering
 from ringwise.core.data.keys import HINTS, row_keys_in
 from ringwise.core.data.merging.dots import DotSource
-from ringwise.core.data.merging.linearizable import needs_conversion
+from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.record import Sibling
 from ringwise.core.errors import Failure
 from ringwise.core.node import Node
@@ -82,7 +82,7 @@ class WitnessedStore(Store):
 
     def put(self, slot: int, row_key: bytes, base: bytes | None, record: bytes) -> None:
         # These states replace each other without siblings: those of 0.4.0 that need conversion, and votes on steps.
-        if needs_conversion(record) or row_key.startswith(HINTS.prefix):
+        if is_register(record) or row_key.startswith(HINTS.prefix):
             super().put(slot, row_key, base, record)
             return
         if self.owns(slot):
@@ -116,7 +116,7 @@ class WitnessedStore(Store):
 
     def _report(self, row_keys: Sequence[bytes], records: Sequence[bytes], refused: list[int]) -> list[int]:
         for ordinal, row_key in enumerate(row_keys):
-            if ordinal not in refused and not needs_conversion(records[ordinal]):
+            if ordinal not in refused and not is_register(records[ordinal]):
                 self.witness.record_stored(self.name, row_key, records[ordinal])
         return refused
 

@@ -188,15 +188,17 @@ def test_commands_know_no_form_of_a_record(room):
 
 
 def test_one_gate_stands_before_the_registers():
-    """Other code asks `needs_conversion`, takes `state_of`, or calls conversion.py. All of these take and return records."""
-    importers = {
-        name for name in files_with(r"\bregister\b") if "ringwise.core.data.merging.register" in imports(SOURCE / name)
+    """Only core/data/ and the step that converts the registers of 0.4.0 know of them."""
+    names = {"REGISTER", "REGISTER_CHANGE", "Register", "LargeRegister", "is_register"}
+    speaking = files_with(r"Paxos (record|format)|format of release 0\.4|\b(a|the) register\b.*0\.4\.0")
+    knowing = {
+        name
+        for name in files_with("(?i)register")
+        if "ringwise.core.data.merging.register" in imports(SOURCE / name) or names & identifiers(SOURCE / name)
     }
-    assert importers == {"core/data/merging/conversion.py", "core/data/merging/versions.py"}
+    outside = {name for name in speaking | knowing if not name.startswith("core/data/")}
+    assert outside == {"core/operations/linearizable_flag.py"}
     assert files_with(r"\bREGISTER_[A-Z]") == {"core/data/record.py", "core/data/merging/register.py"}
-    outside = {name for name in files_with("(?i)register") if not name.startswith(("core/data/", "sim/"))}
-    for name in sorted(outside):  # The simulator has a model with this name.
-        assert not identifiers(SOURCE / name) & {"REGISTER", "Register", "LargeRegister"}, name
 
 
 def test_only_collections_and_storage_know_the_bytes_of_pages():

@@ -61,10 +61,10 @@ from ringwise.core.data.collections.head import Generation, encode_head
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.pages import NUMBER_BYTES, as_lists
 from ringwise.core.data.keys import ENGINE_SHIFT, ENGINES, BucketIncarnation, pages_of, split_storage_key, storage_key
-from ringwise.core.data.merging import conversion, register, versions
+from ringwise.core.data.merging import logged, register, versions
 from ringwise.core.data.merging.dots import DotSource
-from ringwise.core.data.merging.linearizable import needs_conversion
 from ringwise.core.data.merging.outline import encode_outline, whole_size_of
+from ringwise.core.data.merging.register import is_register
 from ringwise.core.data.merging.validation import check_record
 from ringwise.core.data.rdb.primitives import RdbError
 from ringwise.core.data.record import Delta, Record, Sibling
@@ -228,7 +228,7 @@ def _repair_checksum(data: bytes) -> bytes:
 
 
 def _repair_record(data: bytes) -> bytes:
-    if needs_conversion(data):
+    if is_register(data):
         content = register.decode(data)
         return content._replace(state=_repair_checksum(content.state)).encode()
     if data[8:9] == bytes([records.ROWS]):
@@ -814,7 +814,7 @@ def register_change() -> Decoder:
     before, after = (register.Register(BALLOT, BALLOT, each).encode() for each in (state, versions.merge(state, DELTA)))
 
     def decode(data: bytes) -> bytes:
-        return records.encoded(_present(conversion.after_logged_change(before, data)))
+        return records.encoded(_present(logged.changed_register(before, data)))
 
     sample = logged_change(before, after)
     at = len(sample) - len(DELTA)

@@ -8,7 +8,7 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.ballots import ballot_of
 from ringwise.core.data.merging import register, versions
 from ringwise.core.data.merging.dots import DotSource
-from ringwise.core.data.merging.linearizable import needs_conversion
+from ringwise.core.data.merging.register import is_register
 from ringwise.storage.backups.backup import Backup
 from ringwise.storage.backups.reader import records_in
 
@@ -29,5 +29,5 @@ def test_a_restore_has_the_late_writes(tmp_path, has_register, is_row, stamp, sh
     else:
         nodes[2].store.put(slot_of(b"k"), row_key, b"", late)
     ((slot, row, record),) = records_in(Backup([snapshot_of(node, tmp_path / node.name) for node in nodes]))
-    assert (slot, row, needs_conversion(record)) == (slot_of(b"k"), row_key, has_register)
+    assert (slot, row, is_register(record)) == (slot_of(b"k"), row_key, has_register)
     assert [each.value for each in versions.siblings(record, 0)] == [shown]

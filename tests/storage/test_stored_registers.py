@@ -10,7 +10,7 @@ from tests.storage.machine import Machine
 
 from ringwise.core.data.ballots import ballot_of
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, indexed_if_large
-from ringwise.core.data.merging import conversion
+from ringwise.core.data.merging import logged
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.register import Register
 from ringwise.core.data.record import LargeRegister, encoded, is_intact, state_of
@@ -87,5 +87,5 @@ def test_a_change_of_another_state_is_noticed(record: bytes) -> None:
     between = Register(BALLOTS[1], BALLOTS[0], other).encode()
     after = Register(BALLOTS[2], BALLOTS[1], AddMembers((b"last",), LIMIT).apply(dots, other, 1 << 62, 0)).encode()
     change = logged_change(between, after)
-    assert conversion.after_logged_change(between, change) == after
-    assert conversion.after_logged_change(record, change) is None
+    assert logged.changed_register(between, change) == after
+    assert logged.changed_register(record, change) is None

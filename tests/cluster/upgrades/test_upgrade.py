@@ -59,7 +59,7 @@ from ringwise.core.data import record
 from ringwise.core.data.collections.head import is_head
 from ringwise.core.data.keys import KEY_AT, key_of, storage_key
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import needs_conversion
+from ringwise.core.data.merging.register import is_register
 from ringwise.core.local.step_rows import JOINT, STEPS, decode_row, steps_in
 from ringwise.core.operations.decision import is_commit
 from ringwise.core.operations.receipt import decode_receipt
@@ -243,7 +243,7 @@ def test_the_directories_of_a_version_before_open_whole(release, stack, tmp_path
     rows = [row for node in nodes for row in unflushed(node.data)]
     assert {written[record.FORM_AT] for *_, written in rows} == FORMS[release]
     locks = {f"{FLUSHED}lock", f"{LOGGED}lock"} if since(SECOND, release) else set()
-    registers = {key_of(row_key).decode("latin-1") for _, row_key, written in rows if needs_conversion(written)}
+    registers = {key_of(row_key).decode("latin-1") for _, row_key, written in rows if is_register(written)}
     assert locks <= registers or since(FIFTH, release)
     assert all(answers["hints"])
     for node in nodes:

@@ -8,7 +8,8 @@ from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 from tests.server.racing import Racing, says
 
-from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_linearizable, needs_conversion
+from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_linearizable
+from ringwise.core.data.merging.register import is_register
 
 TRANSFER = "EVAL " + quote("redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])") + " 2 {k}a {k}b"
 
@@ -74,7 +75,7 @@ def test_a_lock_in_a_stored_register_stays_held(fast, away):
     cluster = Racing(5)
     assert cluster.client()("RW.AT all SET k mine PX 30000") == "OK"
     turn_into_registers(cluster.owners, b"k", ballot_at(cluster.owners[0], fast))
-    assert all(map(needs_conversion, records(cluster, b"k")))
+    assert all(map(is_register, records(cluster, b"k")))
     if away is not None:
         cluster.split(cluster.owners[away])
     for node in [each for each in cluster.nodes if away is None or each is not cluster.owners[away]]:

@@ -7,10 +7,11 @@ from tests.core.consensus.registers import fast_ballot_of
 
 from ringwise.core.data.ballots import NO_BALLOT, ballot_of, node_in, stamp_of
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
-from ringwise.core.data.merging import conversion, versions
+from ringwise.core.data.merging import linearizable, logged, versions
+from ringwise.core.data.merging import register as registers
+from ringwise.core.data.merging.copies import is_refused, recovered, states_set_aside
 from ringwise.core.data.merging.dots import DotSource
-from ringwise.core.data.merging.linearizable import needs_conversion
-from ringwise.core.data.merging.register import Register
+from ringwise.core.data.merging.register import Register, is_register, ordinary_state
 from ringwise.core.data.merging.validation import check_record
 from ringwise.core.data.record import Indexed, encoded, is_intact, state_of
 from ringwise.core.data.strings.large_string import PAGED_FROM_BYTES
@@ -66,12 +67,15 @@ def test_a_register_has_the_bytes_that_the_releases_have_stored():
     ids=["none", "ordinary", "promised", "accepted", "first", "tentative"],
 )
 def test_what_a_record_tells(record, state, ordinary, without_promise, is_tentative, hides):
-    assert (state_of(record), conversion.ordinary_state(record)) == (state, ordinary)
-    assert conversion.without_promise(record) == without_promise
-    assert (conversion.is_tentative(record), conversion.hides_ordinary_state(record)) == (is_tentative, hides)
-    assert conversion.with_state(record, state) == record
-    changed = conversion.with_state(record, RIVAL)
-    assert (state_of(changed), needs_conversion(changed)) == (RIVAL, needs_conversion(record))
+    assert (state_of(record), ordinary_state(record)) == (state, ordinary)
+    assert linearizable.as_ordinary(record) == without_promise
+    assert (linearizable.is_tentative(record), linearizable.hides_earlier_state(record)) == (is_tentative, hides)
+
+
+def test_eviction_takes_only_an_ordinary_value_beside_a_promise():
+    left = linearizable.after_eviction(PROMISED)
+    assert is_register(left) and state_of(left) == b""
+    assert [*map(linearizable.after_eviction, (left, ACCEPTED, TENTATIVE, MARKED))] == [None] * 4
 
 
 def test_a_large_state_gets_an_index_unless_it_hides_an_ordinary_one():
@@ -81,7 +85,7 @@ def test_a_large_state_gets_an_index_unless_it_hides_an_ordinary_one():
         loaded = indexed_if_large(stored)
         assert is_intact(stored) and encoded(loaded) == stored
         assert isinstance(state_of(loaded), Indexed) == (not base)
-        assert conversion.ordinary_state(loaded) == base
+        assert ordinary_state(loaded) == base
 
 
 @pytest.mark.parametrize(
@@ -102,50 +106,50 @@ def test_a_large_state_gets_an_index_unless_it_hides_an_ordinary_one():
 def test_a_repair_keeps_promises_and_a_copy_takes_the_latest_state(local, other, repaired, copied):
     assert versions.merge(local, other) == repaired
     assert versions.copy_merge(local, other) == copied
-    assert conversion.is_refused(other, repaired) == (state_of(repaired) != state_of(copied))
+    assert is_refused(other, repaired) == (state_of(repaired) != state_of(copied))
 
 
 def test_a_converted_record_needs_no_second_conversion():
-    assert not conversion.is_refused(ACCEPTED, versions.merge(MARKED, ACCEPTED))
+    assert not is_refused(ACCEPTED, versions.merge(MARKED, ACCEPTED))
 
 
 def test_an_ordinary_state_is_set_aside_unless_the_ordinary_state_of_the_result_has_seen_it():
-    assert [*conversion.states_set_aside(ACCEPTED, [OLD, ACCEPTED, b""])] == [OLD]
-    assert [*conversion.states_set_aside(TENTATIVE, [OLD, RIVAL])] == [RIVAL]
-    assert [*conversion.states_set_aside(MARKED, [PROMISED, register(B1, NO_BALLOT, RIVAL)])] == [RIVAL]
+    assert [*states_set_aside(ACCEPTED, [OLD, ACCEPTED, b""])] == [OLD]
+    assert [*states_set_aside(TENTATIVE, [OLD, RIVAL])] == [RIVAL]
+    assert [*states_set_aside(MARKED, [PROMISED, register(B1, NO_BALLOT, RIVAL)])] == [RIVAL]
     large = large_set()
-    assert [*conversion.states_set_aside(ACCEPTED, [large])] == [large]
-    assert [*conversion.states_set_aside(MARKED, [large, RIVAL])] == [RIVAL]
+    assert [*states_set_aside(ACCEPTED, [large])] == [large]
+    assert [*states_set_aside(MARKED, [large, RIVAL])] == [RIVAL]
 
 
 @pytest.mark.parametrize(("owners", "needed"), [(1, 1), (2, 2), (3, 3), (4, 3), (5, 4), (6, 5), (7, 6), (8, 6)])
 def test_a_tentative_state_lasts_only_if_nearly_all_owners_may_have_it(owners, needed):
     for others in range(owners):
         may_last = owners - others >= needed
-        lasting = conversion.lasting([TENTATIVE, OLD], [TENTATIVE, *[OLD] * others], owners)
+        lasting = registers.lasting([TENTATIVE, OLD], [TENTATIVE, *[OLD] * others], owners)
         assert lasting == (TENTATIVE if may_last else None)
-        kept = conversion.without_failed_state(TENTATIVE, [TENTATIVE, OLD, *[RIVAL] * others], owners)
+        kept = recovered(TENTATIVE, [TENTATIVE, OLD, *[RIVAL] * others], owners)
         assert kept == (TENTATIVE if may_last else register(FAST, NO_BALLOT, versions.merge(OLD, RIVAL)))
 
 
 def test_any_other_accepted_state_may_have_lasted_and_the_latest_one_counts():
     later = register(B2, B2, RIVAL)
     copies = [register(B3, B1, NEW), later, register(B3, NO_BALLOT, OLD)]
-    assert conversion.lasting(copies, copies, 5) == later
-    assert conversion.lasting([later, register(B3, B2, RIVAL)], [later, b""], 3) == register(B3, B2, RIVAL)
-    assert conversion.lasting([PROMISED, OLD], [PROMISED, OLD], 3) is None
-    assert conversion.without_failed_state(ACCEPTED, [ACCEPTED, RIVAL], 3) == ACCEPTED
+    assert registers.lasting(copies, copies, 5) == later
+    assert registers.lasting([later, register(B3, B2, RIVAL)], [later, b""], 3) == register(B3, B2, RIVAL)
+    assert registers.lasting([PROMISED, OLD], [PROMISED, OLD], 3) is None
+    assert recovered(ACCEPTED, [ACCEPTED, RIVAL], 3) == ACCEPTED
 
 
 def test_a_dead_register_loses_its_state_and_then_its_promise():
-    left = conversion.without_dead_state(register(B2, B1, NEW), 2)
+    left = linearizable.after_collection(register(B2, B1, NEW), 2)
     assert left == register(B2, NO_BALLOT, b"")
-    assert conversion.without_dead_state(left, 2) == b""
+    assert linearizable.after_collection(left, 2) == b""
 
 
 def test_a_dead_register_stays_if_it_has_a_recent_promise_or_hides_a_value():
-    assert conversion.without_dead_state(register(B2, B1, NEW), 1) is None
-    assert conversion.without_dead_state(TENTATIVE, 9) is None
+    assert linearizable.after_collection(register(B2, B1, NEW), 1) is None
+    assert linearizable.after_collection(TENTATIVE, 9) is None
 
 
 def test_a_restore_checks_all_parts_of_a_register_and_finds_its_greatest_stamp():
@@ -164,10 +168,10 @@ def test_a_logged_change_may_bring_only_ballots():
     state = large_set()
     before, after = register(B1, B1, state), register(B3, B2, state)
     change = logged_change(before, after)
-    assert [*map(conversion.is_logged_change, (change, after, OLD, b""))] == [True, False, False, False]
-    assert encoded(conversion.after_logged_change(before, change)) == encoded(after)
+    assert [*map(registers.is_change, (change, after, OLD, b""))] == [True, False, False, False]
+    assert encoded(logged.changed_register(before, change)) == encoded(after)
     records = b"", before, after, register(B3, B3, state)
-    assert [conversion.is_past_change(each, change) for each in records] == [True, False, True, True]
+    assert [logged.is_past_change(each, change) for each in records] == [True, False, True, True]
 
 
 def test_a_logged_change_may_edit_a_large_string():
@@ -177,5 +181,5 @@ def test_a_logged_change_may_edit_a_large_string():
     before, after = register(B1, B1, state), register(B2, B2, longer)
     change = logged_change(before, after)
     assert len(change) < 300
-    assert encoded(conversion.after_logged_change(before, change)) == encoded(after)
-    assert conversion.after_logged_change(ACCEPTED, change) is None
+    assert encoded(logged.changed_register(before, change)) == encoded(after)
+    assert logged.changed_register(ACCEPTED, change) is None

@@ -23,7 +23,7 @@ from ringwise.core.consistency import MAJORITY, Level, level_named, with_sync
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import is_linearizable, needs_conversion
+from ringwise.core.data.merging.linearizable import is_linearizable, needs_settling
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.keyspace.scan import ScanCoordinator
@@ -33,7 +33,7 @@ from ringwise.core.leases.granter import EVICTED
 from ringwise.core.leases.poll import Polls
 from ringwise.core.local.eviction import Eviction
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.operations.linearizable_flag import converted, has_expired, without_expired
+from ringwise.core.operations.linearizable_flag import has_expired, with_flag, without_expired
 from ringwise.core.operations.strings import DELETE_KEY
 from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.peers.link import Link, Request
@@ -210,7 +210,7 @@ class LeasedKeys:
             return False
         if self._store.failed:
             return False
-        if (needs_conversion if prepare.is_synced else is_linearizable)(record):
+        if (needs_settling if prepare.is_synced else is_linearizable)(record):
             return False
         if self._now.now_ms - prepare.asked_ms >= self._config.request_timeout_ms * FORGET_SHARE:
             return False  # a step may have ended here since, and be forgotten
@@ -262,13 +262,13 @@ class LeasedKeys:
         """Prepares a working copy for linearizable steps (R7).
 
         If the key is linearizable already, this also removes the values and fields that have expired by the clocks of all
-        nodes. A record in the format of release 0.4.0 is converted to the present format.
+        nodes.
         """
         # hot path
         working_copy.is_linearizable = True
         if not is_linearizable(record := working_copy.written):
             return
-        state = converted(record, self._dots)
+        state = with_flag(record, self._dots)
         working_copy.wall_ms = certain_ms(self._now, state)
         working_copy.record = after = without_expired(state, working_copy.wall_ms, self._dots)
         if after is not state and self._shared.has_key_events and has_expired(state, working_copy.wall_ms):

@@ -19,7 +19,7 @@ from ringwise.core.consensus.linearizable_expiry import certain_ms, is_due
 from ringwise.core.consistency import LINEARIZABLE, SYNCED, SYNCED_IN_EACH, Level
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, key_of
-from ringwise.core.data.merging.linearizable import is_linearizable, needs_conversion
+from ringwise.core.data.merging.linearizable import is_linearizable, needs_settling
 from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling
@@ -143,9 +143,7 @@ class LinearizableKeys:
         return self._topology.spans_datacenters and bucket.level is not LINEARIZABLE and not is_linearizable(record)
 
     def settle(self, row_key: bytes, sink: Sink = NULL_SINK) -> None:
-        """Starts an agreed step that converts a linearizable record from the format of release 0.4.0 to the present one. All
-        owners then have the same record, which anti-entropy repair cannot achieve in the old format (V10).
-        """
+        """Starts an agreed step after which all owners have the same record, with the linearizable flag (V10)."""
         if (bucket := self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big"))) is not None:
             self.run(key_of(row_key), Step(MARK), LINEARIZABLE, sink, 0, bucket)
 
@@ -190,7 +188,7 @@ class _Read(Shown):
     def found(self, index: int, record: bytes) -> None:
         try:
             at_ms = certain_ms(self._now, record) if is_linearizable(record) else self._now.wall_ms
-            needs_step = needs_conversion(record) or (not self._is_agreed and is_due(record, at_ms))
+            needs_step = needs_settling(record) or (not self._is_agreed and is_due(record, at_ms))
         except PageUnreadable as fault:
             self._sink.failed(index, fault.failure)
             return

@@ -19,7 +19,7 @@ from ringwise.core.consensus.pending_changes import merge_pending
 from ringwise.core.consensus.step_records import is_same_record, revives, size_of_change
 from ringwise.core.consensus.used_key import Sharing, UsedKey
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_linearizable, needs_conversion
+from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import Abandoned, Busy, Cause, Failure, Interrupted, Refused
@@ -35,7 +35,7 @@ from ringwise.core.operations.group import (
     WorkingCopies,
 )
 from ringwise.core.operations.large_copy import Unstaged
-from ringwise.core.operations.linearizable_flag import mark
+from ringwise.core.operations.linearizable_flag import mark, with_majority
 from ringwise.core.operations.long_change import too_much
 from ringwise.core.operations.receipt import StepWithReceipt
 from ringwise.core.operations.table import COMMANDS, MISTAKES, Step, failure_of
@@ -158,15 +158,10 @@ class ReadSet(WorkingCopies):
             self._within_step(partial(self._load, used_key))
         store.pin(used_key.row_key)  # if the cache evicted the record, the steps would have to run again
         used_key.local = local
-        if (
-            used_key.others
-            and self.is_linearizable
-            and needs_conversion(used_key.others)
-            and not has_linearizable_flag(local)
-        ):
-            record = used_key.others  # what a majority has, this node included
-        else:
-            record = versions.merge(local, used_key.others) if used_key.others else local
+        record = local
+        if used_key.others:
+            merge = with_majority if self.is_linearizable else versions.merge
+            record = merge(local, used_key.others)
         if (used_key.has_votes or is_linearizable(record)) and not self._may_use_linearizable:
             raise NeedsSync
         working_copy = self._keys.working_copy_of(used_key, record, used_key.others != b"", self._queue.lease)

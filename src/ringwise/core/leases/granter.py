@@ -25,7 +25,7 @@ from msgspec import structs
 from ringwise.core import turn_end
 from ringwise.core.cluster.ring import group_row, slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.merging.linearizable import is_linearizable, needs_conversion
+from ringwise.core.data.merging.linearizable import is_linearizable, needs_settling
 from ringwise.core.data.merging.versions import max_stamp
 from ringwise.core.data.record import CHECKSUM, UNKNOWN
 from ringwise.core.local.eviction import Eviction
@@ -394,7 +394,7 @@ class Granter:
             row_key = asker.compared[name]
             is_synced = name in asker.synced
             record = None if grants.checksums[name] in _NO_PROMISE else self._store.find(slot, row_key)
-            if record is None or (needs_conversion if is_synced else is_linearizable)(record) or name in self._doubted:
+            if record is None or (needs_settling if is_synced else is_linearizable)(record) or name in self._doubted:
                 continue
             if name in asker.receipts and self._store.find(slot, asker.receipts[name]) != b"":
                 continue

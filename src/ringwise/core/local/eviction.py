@@ -17,9 +17,9 @@ from math import inf
 from ringwise.core import turn_end
 from ringwise.core.cluster.formats import Format
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row
-from ringwise.core.data.merging import conversion, versions
-from ringwise.core.data.merging.linearizable import is_linearizable
-from ringwise.core.data.record import CHECKSUM_BYTES
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import is_evictable, is_linearizable
+from ringwise.core.data.record import CHECKSUM_BYTES, state_of
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.local.shared_state import SharedState, TopologyChange
 from ringwise.core.peers.link import Link
@@ -119,12 +119,10 @@ class Eviction:
         """Returns whether `record` may be outdated, because this node may have evicted a later write of the same key.
 
         That is so if `record` is older than the newest record that may have been evicted from the slot. The record of a
-        linearizable key never counts as outdated. If `record` only adds a Paxos promise to an ordinary value, the timestamp
-        of that value decides.
+        linearizable key never counts as outdated.
         """
-        state = conversion.without_promise(record)
         upto = self.may_lack_upto(slot, row_key)
-        return bool(state) and not is_linearizable(state) and versions.max_stamp(state) < upto
+        return bool(state_of(record)) and is_evictable(record) and versions.max_stamp(record) < upto
 
     def evict(self, slot: int, row_key: bytes, record: bytes) -> None:
         self._dots.retire(record)  # V2: an older copy may come back from another owner

@@ -16,9 +16,9 @@ from collections import deque
 from ringwise.core.cluster.document import NODE_ID_BYTES
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import HINTS
-from ringwise.core.data.merging import conversion
+from ringwise.core.data.merging.copies import meets_linearizable, states_set_aside
 from ringwise.core.data.merging.dots import DotSource
-from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_linearizable, needs_conversion
+from ringwise.core.data.merging.linearizable import has_linearizable_flag
 from ringwise.core.data.record import CHECKSUM_BYTES, encoded
 from ringwise.core.local.journal import Journal
 from ringwise.core.local.synced_log import SyncedLog
@@ -71,16 +71,12 @@ class LateWrites:
         is not linearizable, this method does nothing.
         """
         # hot path
-        if not (
-            is_linearizable(merged)
-            or needs_conversion(local)
-            or (incoming is not merged and needs_conversion(incoming))
-        ):
+        if not meets_linearizable(merged, local, incoming):
             return
         self._synced_log.note()
         if merged is incoming and (not local or has_linearizable_flag(local)):  # No ordinary state was here.
             return
-        for state in conversion.states_set_aside(merged, (local, incoming)):
+        for state in states_set_aside(merged, (local, incoming)):
             self.keep(row_key, state)
 
     def add(self, key: bytes) -> None:

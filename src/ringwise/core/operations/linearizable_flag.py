@@ -1,18 +1,19 @@
-"""What a linearizable step does to a record beside its operations (V10): it converts a record of 0.4.0, ends what has expired,
+"""What a linearizable step does to a record beside its operations (V10): it converts a register of 0.4.0, ends what has expired,
 and adds the linearizable flag."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import reduce
 
 from msgspec import structs
 
 from ringwise.core.data import record as records
-from ringwise.core.data.merging import conversion, versions
+from ringwise.core.data.ballots import NO_BALLOT
+from ringwise.core.data.merging import register, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.field_times import needs_agreement, with_agreed_time
-from ringwise.core.data.merging.linearizable import has_linearizable_flag, needs_conversion
+from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_set_aside
 from ringwise.core.data.record import state_of
 from ringwise.core.operations.late import with_late
 from ringwise.core.operations.strings import DELETE
@@ -61,23 +62,49 @@ def mark(working_copy: WorkingCopy) -> None:
         working_copy.record = versions.with_linearizable_flag(state)
 
 
-def merge_unconverted(answers: Sequence[bytes], owners: int) -> bytes:
-    """Merges `answers`, the records that a majority of the owners hold for a key that release 0.4.0 has made linearizable.
-    `owners` is the number of all owners.
-
-    No answer may be a linearizable record in the present format. The result is in the old format too, so the caller has to
-    pass it to `converted`.
-    """
-    agreed = conversion.lasting(answers, answers, owners)
-    ordinary = sorted(filter(None, map(conversion.ordinary_state, answers)), key=versions.max_stamp)
+def merge_counted(answers: Sequence[bytes], owners: int) -> bytes:
+    """Merges the records of a majority of the key's `owners`, if `needs_count` says so. The result still needs settling."""
+    agreed = register.lasting(answers, answers, owners)
+    ordinary = sorted(filter(None, map(register.ordinary_state, answers)), key=versions.max_stamp)
     state = reduce(versions.merge, ordinary, b"") if agreed is None else reduce(with_late, ordinary, state_of(agreed))
-    return conversion.unconverted(state)
+    return register.Register(NO_BALLOT, NO_BALLOT, state).encode()
 
 
-def converted(record: bytes, dots: DotSource) -> bytes:
-    """Converts a linearizable record from the format of release 0.4.0 to the present format, and returns the result. Returns
-    any other record unchanged.
+def with_majority(local: bytes, read: bytes) -> bytes:
+    """Returns the record on which a linearizable step runs, if a read of a majority has found `read`."""
+    if register.is_register(read) and not has_linearizable_flag(local):
+        return read  # `merge_counted` has counted this node's register, too
+    return versions.merge(local, read)
 
-    A majority of the owners must hold this same `record`, or it must come from `merge_unconverted`.
+
+def merge_saved(
+    copies: Collection[bytes],
+    late: Iterable[bytes],
+    votes: Sequence[bytes],
+    owners: int,
+    joined: Callable[[list[bytes]], bytes],
+) -> bytes:
+    """Merges the copies that a backup has of a linearizable key with the key's `late` writes.
+
+    `votes` are the records of those `owners` that are in the backup and could vote, with b"" for one that had no record.
+    `joined` merges ordinary records.
     """
-    return versions.with_linearizable_flag(state_of(record) or ended(b"", dots)) if needs_conversion(record) else record
+    ordinary = [*map(register.ordinary_state, copies), *late]
+    if any(map(has_linearizable_flag, copies)):
+        state = joined([each for each in copies if not (register.is_register(each) or is_set_aside(each))])
+        unmarked = [each for each in ordinary if each and not has_linearizable_flag(each)]
+        return reduce(with_late, sorted(unmarked, key=versions.max_stamp), state)
+    if (agreed := register.lasting(copies, votes, owners)) is None:
+        return joined(ordinary)
+    state = reduce(with_late, sorted(filter(None, ordinary), key=versions.max_stamp), state_of(agreed))
+    return register.decode(agreed)._replace(state=state).encode()
+
+
+def with_flag(record: bytes, dots: DotSource) -> bytes:
+    """Returns a linearizable record with its flag: a register is converted, and any other record has the flag already.
+
+    A majority of the owners must hold this same register, or it must come from `merge_counted`.
+    """
+    if not register.is_register(record):
+        return record
+    return versions.with_linearizable_flag(state_of(record) or ended(b"", dots))

@@ -21,7 +21,7 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.slot_moves import is_to_plan
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.merging.linearizable import needs_conversion
+from ringwise.core.data.merging.linearizable import needs_settling
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.messages import NodeId
@@ -130,7 +130,7 @@ class GivenUpSlots(CopySearch):
             self._loader.load(
                 slot, row_key, partial(self._has_loaded, self._job.purpose, row_key, theirs), lambda _: None
             )
-        elif needs_conversion(own) or needs_conversion(theirs):  # a merge may refuse such a state
+        elif needs_settling(own) or needs_settling(theirs):  # a merge may refuse such a state
             # If this fails, the search asks again.
             self._settle(row_key, Then(partial(self._has_settled, self._job.purpose, row_key)))
         else:

@@ -42,7 +42,7 @@ from ringwise.core.cluster.slot_moves import (
     start_copying,
 )
 from ringwise.core.consistency import QUORUM
-from ringwise.core.data.merging import conversion
+from ringwise.core.data.merging.linearizable import is_tentative
 from ringwise.core.local.late_writes import written_row
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.link import Link
@@ -205,8 +205,7 @@ class Rebalancing:
         that row.
 
         The write blocks the copy if this node's record of the key is tentative, or is not in memory and so may be tentative.
-        A *tentative* record was accepted without a Paxos prepare, and is valid only if nearly all owners have it. Returns
-        False if too few owners are left to decide about the write without this node.
+        Returns False if too few owners are left to decide about the write without this node.
         """
         row_key = written_row(late_write)
         slot = slot_of_row(row_key)
@@ -216,7 +215,7 @@ class Rebalancing:
         # The record may come from one donor and the write from another. The copy would then count as a vote for the record
         # that the earlier owner may never have given. So the other owners decide instead.
         record = self._store.find(slot, row_key)
-        return record is None or conversion.is_tentative(record)
+        return record is None or is_tentative(record)
 
     def _stays(self, document: Document) -> bool:
         """Returns whether this node should ask to remain a member, although the topology marks it as lost and due for

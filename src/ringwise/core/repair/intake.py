@@ -211,8 +211,7 @@ class Intake:
 def _is_simple(record: bytes) -> bool:
     """Returns whether a peer's record can be stored as it is, in one batch with other records.
 
-    The record must be the whole state of a key in one of the usual formats. A Paxos record of release 0.4.0 does not qualify,
-    because its ballots are those of the peer (R7). A large collection with an index does not qualify either, because a node
-    logs only the changes to such a collection.
+    The record must be the whole state of a key in one of the usual formats. A large collection with an index does not
+    qualify, because a node logs only the changes to such a collection.
     """
     return is_ordinary_state(record) and as_indexed(record) is None

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import extra_room_of, is_memory_row
-from ringwise.core.data.merging import conversion
+from ringwise.core.data.merging.copies import is_refused
 from ringwise.core.data.record import CHECKSUM, size_of
 from ringwise.core.local.interface import UNREADABLE
 from ringwise.core.peers import refusals
@@ -114,7 +114,7 @@ class KeyExchange:
             slot = slot_of_row(row_key)
             if state is None:
                 self._leave_out(Reason.UNREADABLE, [slot])
-            elif conversion.is_refused(theirs, state):
+            elif is_refused(theirs, state):
                 self._convert(row_key)
                 self._leave_out(Reason.STILL_DIFFERS, [slot])
             elif state[CHECKSUM] != theirs[CHECKSUM]:

@@ -24,11 +24,18 @@ from ringwise.core import turn_end
 from ringwise.core.data.collections import collection_excerpts, collection_sync, deltas
 from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
-from ringwise.core.data.collections.reconciliation import is_worth_ranges
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, is_whole_slot
-from ringwise.core.data.merging import conversion, versions
-from ringwise.core.data.merging.linearizable import LINEARIZABLE_ACTOR, is_linearizable, needs_conversion, refuses
-from ringwise.core.data.merging.validation import is_state
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import (
+    LINEARIZABLE_ACTOR,
+    after_eviction,
+    has_linearizable_flag,
+    is_linearizable,
+    may_replace_base,
+    needs_settling,
+    refuses,
+)
+from ringwise.core.data.merging.long_join import may_read_all
 from ringwise.core.data.record import CHECKSUM, UNKNOWN, encoded, size_of
 from ringwise.core.data.strings import patches
 from ringwise.core.errors import Failure, Overloaded
@@ -260,7 +267,7 @@ class Replica:
         row_key = chunk.row_keys[ordinal]
         record = chunk.records[ordinal]
         local = self._store.find(slot, row_key) or b""
-        is_long = _is_sifted(local, record) and not self._catch_up.is_long_join(row_key, local, record)
+        is_long = may_read_all(local, record) and not self._catch_up.is_long_join(row_key, local, record)
         tried = _Tried(local, record if is_long or deltas.is_delta(record) else b"")
         end_busy = self._long_steps.keep_busy(slot) if _is_long_delta(record) else None
 
@@ -323,7 +330,7 @@ class Replica:
             self._write_large(link, message, chunk, ordinal, local)
         elif self._catch_up.is_backlogged(row_key, local) and deltas.is_delta(record):
             reply.refused.append((ordinal, refusals.LACKING))
-        elif local and record and local[:8] == chunk.bases[ordinal] and not needs_conversion(record):
+        elif local and record and local[:8] == chunk.bases[ordinal] and may_replace_base(record):
             # V1: the record was made from this node's own, which was on the disk, so it needs no merge.
             self._incoming.store(slot, row_key, local, record, successor)
             return True
@@ -398,29 +405,19 @@ class Replica:
         """Returns the reason for refusing a write of a linearizable key that this node cannot merge into its record `local`
         (V10).
 
-        The reason is LACKING if this node is behind: the write is linearizable, but `local` still has the format of release
-        0.4.0. Otherwise the reason is LINEARIZABLE: the sender does not know that the key is linearizable. If such a sender
+        The reason is LACKING if this node is behind: the write is linearizable, but `local` lacks the flag.
+        Otherwise the reason is LINEARIZABLE: the sender does not know that the key is linearizable. If such a sender
         is an owner, this node keeps a hint, so that the sender gets this node's record later.
         """
-        if type(message) in _OF_LINEARIZABLE and needs_conversion(local):
-            return refusals.LACKING  # it is this node that has missed the conversion
-        if not record and is_memory_row(row_key) and needs_conversion(local):
-            self._evict_ordinary(slot, row_key, local)
+        if type(message) in _OF_LINEARIZABLE and not has_linearizable_flag(local):
+            return refusals.LACKING  # it is this node that has missed the flag
+        if not record and is_memory_row(row_key) and (left := after_eviction(local)) is not None:
+            # S7: this node has missed a write, which the sender has evicted since.
+            self._dots.retire(local)
+            self._journal.store(slot, row_key, local[:8], left)
         if self._topology.stores(link.peer, slot):
             self._hints.keep(link.peer, [row_key], False)
         return refusals.LINEARIZABLE
-
-    def _evict_ordinary(self, slot: int, row_key: bytes, local: bytes) -> None:
-        """Evicts an outdated value from `local`, this node's record of a key, but keeps the Paxos promise in that record
-        (S7).
-
-        The record has the format of release 0.4.0, which can hold a promise next to a value that was written without Paxos.
-        That value is outdated because this node has missed a later write of the key, which another node has evicted since.
-        """
-        state = conversion.without_promise(local)
-        if state and not needs_conversion(state):
-            self._dots.retire(state)
-            self._journal.store(slot, row_key, local[:8], conversion.with_state(local, b""))
 
     def _write_large(self, link: Link, message: Write, chunk: Chunk, ordinal: int, local: bytes) -> None:
         """Handles a write that brings only the *stub* of a large collection: a list of the collection's changes without their
@@ -436,7 +433,7 @@ class Replica:
         def caught_up(state: bytes | None) -> None:
             reply = self._late_write(link, message)
             # V10: it may have voted meanwhile, without this write.
-            if needs_conversion(self._store.find(slot, row_key) or b"") and not _is_stub_with_flag(stub):
+            if refuses(self._store.find(slot, row_key) or b"", stub) and not _is_stub_with_flag(stub):
                 reply.refused.append((ordinal, refusals.LINEARIZABLE))
             elif state is not None and collection_sync.has_all(state, stub):
                 reply.ordinals.append(ordinal)
@@ -526,7 +523,7 @@ class Replica:
         """
         if (tried := self._tried) is not None:
             return tried.merged if tried.has_result(local, record) else versions.merge(local, record)
-        if type(local) is not bytes and (deltas.is_delta(record) or _is_sifted(local, record)):
+        if type(local) is not bytes and (deltas.is_delta(record) or may_read_all(local, record)):
             return without_waiting(versions.merge, local, record)
         return versions.merge(local, record)
 
@@ -548,7 +545,7 @@ class Replica:
         The fetched copy may lack that change.
         """
         local = self._store.find(slot, row_key)
-        if local and not (needs_conversion(local) or self._store.failed) and row_key[:BUCKET_BYTES] in self._live:
+        if local and not (needs_settling(local) or self._store.failed) and row_key[:BUCKET_BYTES] in self._live:
             self._merge(link, slot, row_key, local, change, 0, WriteReply(0, [], [], []))
 
     def _fill_gap(self, link: Link, slot: int, row_key: bytes) -> None:
@@ -769,11 +766,6 @@ def _difference(record: bytes, digest: bytes) -> bytes | None:
 
 def _is_stub_with_flag(record: bytes) -> bool:
     return collection_sync.is_stub(record) and LINEARIZABLE_ACTOR in collection_sync.progress_of(record).vector
-
-
-def _is_sifted(local: bytes, record: bytes) -> bool:
-    """Returns whether merging `record` into `local` may have to read a whole large collection from the disk."""
-    return is_worth_ranges(local) and not needs_conversion(local) and is_state(record)
 
 
 def _overwrites(record: bytes, local: bytes) -> bool:

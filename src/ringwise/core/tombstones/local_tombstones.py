@@ -29,8 +29,14 @@ from ringwise.core.data.collections.head import collection_in, has_pages
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, KEY_AT, key_of
-from ringwise.core.data.merging import conversion, versions
-from ringwise.core.data.merging.linearizable import ONLY_LINEARIZABLE_FLAG, is_linearizable, needs_conversion
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.linearizable import (
+    ONLY_LINEARIZABLE_FLAG,
+    after_collection,
+    hides_earlier_state,
+    is_linearizable,
+    needs_settling,
+)
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Failure
 from ringwise.core.local.interface import DueCallback, DueQuestion, Remains
@@ -315,7 +321,7 @@ class LocalTombstones:
                         lookup.same.append(ordinal)
             elif not (local := record[:DIGEST_BYTES]):
                 lookup.absent.append(ordinal)
-            elif needs_conversion(record) and conversion.hides_ordinary_state(record):
+            elif hides_earlier_state(record):
                 # V10: once some owners had dropped a tentative state, it would not count, and the hidden value would be back.
                 if self._topology.owners[slot][0] == self._peers.me and is_dead(record):
                     self._linearizable.settle(row_key)
@@ -394,10 +400,7 @@ class LocalTombstones:
                 if record == ONLY_LINEARIZABLE_FLAG or not is_linearizable(record):
                     self._dots.retire(record)
                     gone.append((slot, row_key, record))
-                elif not needs_conversion(record):  # V10: its tombstone could replace a SET that others have taken
-                    self._dots.retire(record)
-                    self._journal.store(slot, row_key, digest, ONLY_LINEARIZABLE_FLAG)
-                elif (left := conversion.without_dead_state(record, stamp)) is not None:
+                elif (left := after_collection(record, stamp)) is not None:
                     self._dots.retire(record)
                     self._journal.store(slot, row_key, digest, left)
         self._journal.remove(gone)
@@ -410,7 +413,7 @@ class LocalTombstones:
             if not record:  # it was dropped as a whole
                 continue
             try:
-                if needs_conversion(record):
+                if needs_settling(record):
                     self._drop_by_step(slot, row_key, record, names)
                     continue
                 left = versions.without_members(record, names)
@@ -444,7 +447,7 @@ class LocalTombstones:
     def _drop_by_step(self, slot: int, row_key: bytes, record: bytes, names: list[bytes]) -> None:
         """Starts a linearizable update that drops what the removed members `names` have left in a collection.
 
-        It is for a `record` in the Paxos format of release 0.4.0, which may change only if the owners agree (V10). Only the
+        It is for a `record` that needs settling, and so may change only if the owners agree (V10). Only the
         first owner starts the update. If the update fails, a later round finds the members again.
         """
         bucket = self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big"))

@@ -28,8 +28,8 @@ from ringwise.core.data.collections.collection_sync import is_stub, progress_of
 from ringwise.core.data.keys import BUCKET_BYTES, extra_room_of, is_memory_row, key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.lifetime import lifetime
-from ringwise.core.data.merging.linearizable import LINEARIZABLE_DOT, needs_conversion
-from ringwise.core.data.merging.remainder import DeadState
+from ringwise.core.data.merging.linearizable import LINEARIZABLE_DOT
+from ringwise.core.data.merging.remainder import DeadState, may_have_remainder
 from ringwise.core.data.record import CHECKSUM, size_of
 from ringwise.core.fibers import wait
 from ringwise.core.jobs.job import never
@@ -78,10 +78,10 @@ class Candidate(NamedTuple):
         """Returns a candidate for the record of a deleted or expired key, or None if the record has no values whose space
         could be freed.
 
-        It also returns None for a record that has to stay as it is: one in a bucket that evicts keys, one in the Paxos format
-        of release 0.4.0, or one that holds only a part of a collection. A worker thread may call this method.
+        It also returns None for a record that has to stay as it is, such as one in a bucket that evicts keys.
+        A worker thread may call this method.
         """
-        if is_memory_row(row_key) or needs_conversion(record) or versions.is_partial(record):
+        if is_memory_row(row_key) or not may_have_remainder(record):
             return None
         dead = DeadState.of(record, wall_ms)
         if not (dead.has_remainder(wall_ms) or origin_of(key_of(row_key))):

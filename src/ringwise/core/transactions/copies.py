@@ -11,7 +11,7 @@ from math import inf
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consistency import level_named
-from ringwise.core.data.merging.linearizable import is_linearizable, needs_conversion
+from ringwise.core.data.merging.linearizable import is_linearizable, needs_settling
 from ringwise.core.data.record import memory_size_of
 from ringwise.core.errors import Failure, OverLimit
 from ringwise.core.hybrid_clock import stamp_at
@@ -69,11 +69,7 @@ class OwnCopies(WorkingCopies):
             if key not in rows:
                 slot = bucket.slot_of(key)
                 row_key = bucket.heads[len(key)] + key
-                if (
-                    self._repairs_all
-                    or (record := find(slot, row_key)) is None
-                    or (record and needs_conversion(record))
-                ):
+                if self._repairs_all or (record := find(slot, row_key)) is None or (record and needs_settling(record)):
                     left.append(key)
                 else:
                     rows[key] = slot, row_key, record
@@ -87,16 +83,15 @@ class OwnCopies(WorkingCopies):
     def _load(self, keys: list[bytes]) -> int:
         """Loads the records of these keys into `rows`, and returns their size in memory.
 
-        The method first calls `repair` if the transaction's coordinator has asked for that. It also does so if a record has
-        the format of release 0.4.0, because only a Paxos round may convert that format (R7). Raises Conflict if a record
-        still has the old format afterwards, and OverLimit beyond HELD_BYTES_MAX.
+        The method first calls `repair` if the transaction's coordinator has asked for that. It also does so if a record needs
+        settling (R7). Raises Conflict if a record still does afterwards, and OverLimit beyond HELD_BYTES_MAX.
         """
         rows = [(self.bucket.slot_of(key), self.bucket.row_key(key)) for key in keys]
         loader = self._shared.loader
-        if self._repairs_all or any(map(needs_conversion, records := loader.records_of(rows))):
+        if self._repairs_all or any(map(needs_settling, records := loader.records_of(rows))):
             self._repair(keys)
             records = loader.records_of(rows)
-        if any(map(needs_conversion, records)):
+        if any(map(needs_settling, records)):
             raise Conflict
         for key, row, record in zip(keys, rows, records, strict=True):
             self.rows.setdefault(key, (*row, record))

@@ -12,7 +12,7 @@ from typing import ClassVar
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import level_named
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.merging.linearizable import needs_conversion
+from ringwise.core.data.merging.linearizable import needs_settling
 from ringwise.core.data.record import CHECKSUM, UNKNOWN
 from ringwise.core.errors import Busy, Failure, UnknownOutcome
 from ringwise.core.fibers import wait_for_each
@@ -67,7 +67,7 @@ def repair(tools: Tools, bucket: Bucket, terms: Terms, keys: list[bytes]) -> Non
         name = bucket.row_key(bucket.group_of(key))
         sent = groups.setdefault(name, Group(BulkGroup(name, slot, [], [], None), [])).sent
         sent.row_keys.append(row_key)
-        sent.checksums.append(UNKNOWN if needs_conversion(record) else record[CHECKSUM])
+        sent.checksums.append(UNKNOWN if needs_settling(record) else record[CHECKSUM])
 
     def read(group: Group, then: Callable[[object], None]) -> None:
         own = [*map(key_of, group.sent.row_keys)]

@@ -25,7 +25,8 @@ from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.collections.replaced_types import replaced_types
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.merging import conversion, long_join, versions
+from ringwise.core.data.merging import long_join, versions
+from ringwise.core.data.merging.linearizable import as_ordinary
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact, size_of
 from ringwise.core.data.strings import patches
 from ringwise.core.data.strings.large_string import LargeString, is_paged
@@ -275,8 +276,8 @@ class CatchUp:
             return local
         if not is_intact(record):
             return None
-        if not missing.patient and (ordinary := conversion.without_promise(record)) is not record:
-            # R11: only an ordinary write needs this. With the peer's promise, this node would refuse the leaseholder's write.
+        if not missing.patient and (ordinary := as_ordinary(record)) is not record:
+            # R11: only an ordinary write needs this. With the peer's record, this node would refuse the leaseholder's write.
             return self._merge(job, missing, ordinary)
         if missing.is_stored and self.is_long_join(missing.row_key, local, record):
             missing.note_slow()

@@ -24,14 +24,12 @@ from msgspec import msgpack
 from xxhash import xxh3_64_digest
 
 from ringwise.core.cluster.ring import slot_of_row
-from ringwise.core.data import record as records
-from ringwise.core.data.collections.head import Generation, collection_in, decode_head, is_head
+from ringwise.core.data.collections.head import Generation, decode_head, is_head
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.collections.pages import Snapshot
 from ringwise.core.data.collections.sent_pages import check_pages
 from ringwise.core.data.keys import BUCKET_BYTES, may_have_pages, row_keys_in
-from ringwise.core.data.merging import conversion, versions
-from ringwise.core.data.merging.validation import check_record
+from ringwise.core.data.merging.validation import check_head, check_record
 from ringwise.core.data.plain_records import are_simple
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, is_intact, with_checksum
 from ringwise.core.data.row_batch import RowBatch
@@ -378,7 +376,4 @@ def _check_row(row_key: bytes, record: bytes, states: dict[bytes, bytes]) -> int
     state = decode_head(record, without_pages)
     if not generations:
         states[row_key] = state
-    collection = collection_in(state)
-    assert collection is not None
-    without_members = records.encode(collection.with_siblings(list(collection.others)))
-    return max(check_record(conversion.with_state(state, without_members)), versions.max_stamp(collection))
+    return check_head(state)

@@ -20,7 +20,7 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
-from ringwise.core.data.merging.linearizable import needs_conversion
+from ringwise.core.data.merging.linearizable import needs_settling
 from ringwise.core.data.record import state_of
 from ringwise.core.data.types import or_stream
 from ringwise.core.data.types.or_map import KINDS
@@ -193,7 +193,7 @@ class AwaitedKeys:
         wall_ms = self._now.wall_ms
         wanted = {line.role for _, line in lines}
         roles = {role for role in wanted if or_stream.has_wanted(state, wall_ms, role)}
-        stirs = bool(lines) and (needs_conversion(record) or or_stream.stream_in(state, wall_ms) is None)
+        stirs = bool(lines) and (needs_settling(record) or or_stream.stream_in(state, wall_ms) is None)
         if roles or stirs or (any(map(or_stream.is_for_group, wanted)) and versions.registers(state)):
             self._unsettled[row_key] = None
         stirred = [(node, line._replace(ticket=STIRRED)) for node, line in lines if stirs and line.role not in roles]
@@ -209,13 +209,13 @@ class AwaitedKeys:
         """Returns those of the `lines` that have to be woken for the collection in `record`, each with its node.
 
         Of the lines that wait for the collection's type, only the one with the earliest ticket is woken. The lines that wait
-        for another type are returned with the ticket STIRRED. If the key is absent, no line is woken. But if its record has
-        the format of release 0.4.0, all lines then get STIRRED.
+        for another type are returned with the ticket STIRRED. If the key is absent, no line is woken. But if its record needs
+        settling, all lines then get STIRRED.
         """
         if not lines:
             return []
         if not (state := state_of(record)) or versions.visible_version(state, self._now.wall_ms) is None:
-            return [(node, line._replace(ticket=STIRRED)) for node, line in lines] if needs_conversion(record) else []
+            return [(node, line._replace(ticket=STIRRED)) for node, line in lines] if needs_settling(record) else []
         self._unsettled[row_key] = None
         roles = {role for role in {line.role for _, line in lines} if self._count(state, role)}
         served = [(line.ticket, node, line) for node, line in lines if line.role in roles]

@@ -37,24 +37,23 @@ from ringwise.core.data.keys import (
     split_storage_key,
     storage_key,
 )
-from ringwise.core.data.merging import conversion, versions
+from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.linearizable import (
-    has_linearizable_flag,
+    is_evictable,
     is_linearizable,
-    is_set_aside,
-    needs_conversion,
+    needs_settling,
     refuses,
 )
 from ringwise.core.data.merging.versions import seen_dots
 from ringwise.core.data.plain_records import are_simple, have_own_checksums
-from ringwise.core.data.record import ROWS_BODY_AT, is_intact, state_of
+from ringwise.core.data.record import ROWS_BODY_AT, is_intact
 from ringwise.core.data.row_batch import Run
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.local.eviction_marks import MARKS, NO_MARK, decode_marks
 from ringwise.core.local.late_writes import LATE, written_row
 from ringwise.core.local.step_rows import STEPS, StoredStep, as_late_write, steps_in, with_change
 from ringwise.core.operations.decision import is_commit
-from ringwise.core.operations.late import with_late
+from ringwise.core.operations.linearizable_flag import merge_saved
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.storage.backups.backup import Backup, prefixes_of
 from ringwise.storage.backups.joined_copies import joined
@@ -372,8 +371,7 @@ class BackupReader:
         evicted a later value (S7).
         """
         topology = self._topology
-        accepted = map(is_linearizable, map(conversion.without_promise, copies.values()))
-        is_cached = is_memory_row(row_key) and not any(accepted)
+        is_cached = is_memory_row(row_key) and all(map(is_evictable, copies.values()))
         is_rare = is_cached and topology.may_be_alone(slot, self._snapshots.keys() - copies.keys())
         if is_rare and mark and max(map(versions.max_stamp, copies.values()), default=0) <= mark:
             return b""  # S7: the others may have evicted a later write
@@ -402,11 +400,11 @@ def _depends_on_owners(key: bytes, stored: bytes) -> bool:
     """Returns whether merging the nodes' copies of a row has to take into account which nodes have the row, even if all
     copies are equal. There are three such cases.
 
-    Other nodes may have evicted a key of a `memory` bucket (S7). A linearizable record of release 0.4.0 has Paxos votes,
-    which have to be counted (V10). The record of a large collection only refers to its members, which have to be read from
+    Other nodes may have evicted a key of a `memory` bucket (S7). The copies of a record that needs settling
+    have to be counted (V10). The record of a large collection only refers to its members, which have to be read from
     the snapshot of a node that has the record.
     """
-    return is_memory_row(key[_PREFIX]) or needs_conversion(stored) or is_head(stored)
+    return is_memory_row(key[_PREFIX]) or needs_settling(stored) or is_head(stored)
 
 
 def _hash_of(run: Run) -> int:
@@ -485,15 +483,7 @@ def merge_copies(
     """
     if not any(map(is_linearizable, copies.values())):
         return joined((*copies.values(), *late))
-    ordinary = [*map(conversion.ordinary_state, copies.values()), *late]
-    if any(map(has_linearizable_flag, copies.values())):
-        state = joined([each for each in copies.values() if not (needs_conversion(each) or is_set_aside(each))])
-        unmarked = [each for each in ordinary if each and not has_linearizable_flag(each)]
-        return reduce(with_late, sorted(unmarked, key=versions.max_stamp), state)
     owners = replicas.writers if replicas.gives_up else replicas.owners
     voters = [node for node in owners if node in present and node != replicas.filling]
     votes = [copies.get(node, b"") for node in voters]
-    if (agreed := conversion.lasting(copies.values(), votes, len(owners))) is None:
-        return joined(ordinary)
-    state = reduce(with_late, sorted(filter(None, ordinary), key=versions.max_stamp), state_of(agreed))
-    return conversion.with_state(agreed, state)
+    return merge_saved(copies.values(), late, votes, len(owners), joined)

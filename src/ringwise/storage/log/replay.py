@@ -12,14 +12,13 @@ from functools import partial
 
 from ringwise.core.data.collections.collection_excerpts import is_excerpt
 from ringwise.core.data.collections.collection_sync import is_stub
-from ringwise.core.data.collections.deltas import from_first_form, is_first_form
 from ringwise.core.data.collections.head import decode_head, has_pages, is_head
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import is_memory_row, is_page, key_of, split_storage_key, storage_key
-from ringwise.core.data.merging import conversion
+from ringwise.core.data.merging import logged
 from ringwise.core.data.merging.linearizable import is_linearizable
-from ringwise.core.data.merging.versions import max_stamp, merge
+from ringwise.core.data.merging.versions import max_stamp
 from ringwise.core.data.record import (
     CHECKSUM_BYTES,
     DOT_AT,
@@ -138,8 +137,7 @@ class Replay:
 
     def _merge(self, slot: int, row_key: bytes, base: bytes, record: bytes) -> None:
         present = self._tables[slot].get(row_key)
-        is_delta = len(base) > CHECKSUM_BYTES
-        if present is None and (is_delta or conversion.is_logged_change(record)):
+        if present is None and logged.needs_record(base, record):
             present = self._read_now(slot, row_key)
             if present is None:
                 return
@@ -149,18 +147,10 @@ class Replay:
         if patches.is_patch(record):
             self._patch(slot, row_key, present, record)
             return
-        if is_first_form(record):
-            record = from_first_form(record, has_base=present[:CHECKSUM_BYTES] == base[:CHECKSUM_BYTES])
-        if conversion.is_logged_change(record):
-            state = conversion.after_logged_change(present, record)
-            if state is None:  # a flush or a purge was faster than the log
-                assert conversion.is_past_change(present, record), "the log lacks a change of a linearizable key"
-                return
-        elif is_memory_row(row_key) and _was_evicted(present, record, is_delta):
-            state = b""  # S7: the key was evicted, or written without the log
-        else:
-            state = merge(b"", merge(present, record) if present and present[:CHECKSUM_BYTES] != base else record)
-        self._put(slot, row_key, state)
+        if is_memory_row(row_key) and _was_evicted(present, record, len(base) > CHECKSUM_BYTES):
+            self._put(slot, row_key, b"")  # S7: the key was evicted, or written without the log
+        elif (state := logged.replayed(present, base, record)) is not None:
+            self._put(slot, row_key, state)
 
     def _patch(self, slot: int, row_key: bytes, present: bytes, patch: bytes) -> bool:
         """Applies a patch to `present`, the key's current record, and returns whether the record has changed.

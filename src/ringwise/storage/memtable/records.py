@@ -26,7 +26,7 @@ from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.collections.pages import Snapshot
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, key_of, may_have_pages, storage_key
-from ringwise.core.data.merging.linearizable import needs_conversion
+from ringwise.core.data.merging.linearizable import may_replace_base
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, Indexed, memory_size_of
 from ringwise.core.data.row_batch import Run
 from ringwise.core.glob import Matches
@@ -303,8 +303,8 @@ class Records:
                 if state.removed.size:
                     self.removed_members += state.removals_since(found)
                 return found, state
-        # Without a record here, it is taken unless it is a delta, or a state that the owners vote on.
-        if found[CHECKSUM] == base or not (found or len(base) > CHECKSUM_BYTES or needs_conversion(record)):
+        # Without a record here, it is taken unless it is a delta, or has to be merged.
+        if found[CHECKSUM] == base or (not found and len(base) <= CHECKSUM_BYTES and may_replace_base(record)):
             return found, record
         return None
 

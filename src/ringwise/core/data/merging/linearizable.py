@@ -1,13 +1,15 @@
 """The *linearizable flag* of a record (V10): one dot in its context, which no version has.
 
 So it travels in every state, delta and stub, and no write or merge removes it. Only a step that the owners have agreed on adds
-it, and only tombstone collection takes it away (V8). A register of release 0.4.0 (conversion.py) counts as linearizable, too.
+it, and only tombstone collection takes it away (V8). A register of release 0.4.0 (register.py) counts as linearizable, too.
 """
 
 from __future__ import annotations
 
 from ringwise.core.data import record as records
+from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
+from ringwise.core.data.merging import register
 from ringwise.core.data.record import (
     COUNT_AT,
     EXCERPT,
@@ -67,14 +69,61 @@ def has_linearizable_flag(record: bytes) -> bool:
     return is_linearizable(record) and record[FORM_AT] != REGISTER
 
 
-def needs_conversion(record: bytes) -> bool:
-    """Returns whether the record is a *register*: the old format in which release 0.4.0 has stored a linearizable key with
-    its Paxos ballots.
+def may_replace_base(record: bytes) -> bool:
+    """Returns whether an owner may store a peer's record as it is, if it has the record from which that was made.
 
-    A node must merge a peer's register, and never store it unchanged, because the promised ballot in it belongs to the peer.
-    Only an update on which the owners agree may change the state in a register.
+    A register must be merged instead, because its promise belongs to the peer.
+    """
+    return record[_FORM] != _REGISTER  # hot path
+
+
+def needs_settling(record: bytes) -> bool:
+    """Returns whether the record says too little without an agreed step on its key (`LinearizableKeys.settle`).
+
+    The key is then linearizable, but lacks the flag. Until that step, equal checksums prove no agreement, repair may leave the
+    owners different, and no owner may change the record alone.
     """
     return record[_FORM] == _REGISTER  # hot path
+
+
+def is_tentative(record: bytes) -> bool:
+    """Returns whether the record's state counts only if nearly all owners have it."""
+    return register.is_fast(register.decode(record).accepted)
+
+
+def hides_earlier_state(record: bytes) -> bool:
+    """Returns whether the record is tentative, and keeps an earlier state that comes back if its own does not count."""
+    return record[_FORM] == _REGISTER and bool(register.decode(record).base)  # hot path
+
+
+def as_ordinary(record: bytes) -> bytes:
+    """Returns the record as an ordinary one, unless its owner has accepted a linearizable change of the key."""
+    content = register.decode(record)
+    return content.state if content.accepted == NO_BALLOT else record
+
+
+def is_evictable(record: bytes) -> bool:
+    """Returns whether a cache may evict the record's value (S7), because no linearizable change has touched it."""
+    return not is_linearizable(as_ordinary(record))
+
+
+def after_eviction(record: bytes) -> bytes | None:
+    """Returns what stays of a linearizable record when another owner has evicted its key (S7), or None if all of it stays.
+
+    Only a register can lose anything: an ordinary value beside its promise.
+    """
+    if not (is_evictable(record) and records.state_of(record)):
+        return None
+    return register.decode(record)._replace(state=b"").encode()
+
+
+def after_collection(record: bytes, stamp: int) -> bytes | None:
+    """Returns what a round of tombstone collection (V8) at the time `stamp` leaves of a dead linearizable record, or None if
+    the record has to stay. A later round drops the rest.
+    """
+    if register.is_register(record):
+        return register.without_dead_state(record, stamp)
+    return ONLY_LINEARIZABLE_FLAG  # Its tombstone could replace a SET that other owners have taken since their drop.
 
 
 def is_set_aside(record: bytes) -> bool:

@@ -37,7 +37,7 @@ from ringwise.core.data.collections.sifting import (
     sift,
 )
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import has_linearizable_flag, needs_conversion
+from ringwise.core.data.merging.linearizable import has_linearizable_flag, needs_settling
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import CHECKSUM, Dot, Sibling
 from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE, expired_stamp, tombstone_of
@@ -54,7 +54,7 @@ def is_behind(mirror: bytes, local: bytes) -> bool:
 
     Returns False if `local` is only a partial record, or is a Paxos record of release 0.4.0.
     """
-    if not isinstance(mirror, IndexedCollection) or needs_conversion(local) or versions.is_partial(local):
+    if not isinstance(mirror, IndexedCollection) or needs_settling(local) or versions.is_partial(local):
         return False
     mine = local.progress if isinstance(local, IndexedCollection) else Progress.of(versions.seen_dots(local))
     return mine.includes(mirror.progress) and mine != mirror.progress
@@ -282,3 +282,8 @@ def _joined(
     elif not (added or lost):
         return result
     return _changed(added, lost, head, result)
+
+
+def may_read_all(local: bytes, record: bytes) -> bool:
+    """Returns whether merging `record` into `local` may have to read a whole large collection from the disk."""
+    return is_worth_ranges(local) and not needs_settling(local) and is_state(record)

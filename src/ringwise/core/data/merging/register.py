@@ -14,19 +14,20 @@ The first bit is 0 in a *fast* ballot, with which a proposer asks for a state at
 below all others, and need more votes (`votes_needed`). Until a greater ballot is accepted, the owner keeps the ordinary record
 from before, the base, because a fast state need not last.
 
-Only versions.py and conversion.py import this module. record.py finds the state in a register, and checks the digest.
+A register can come from an old data directory or backup, and from there in any frame. It stays until an agreed step converts it
+(core/operations/linearizable_flag.py). No node can do that alone, because the owners may have accepted different states. Only
+that step and core/data/ know of registers. Other code asks the general questions of linearizable.py and copies.py.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 
 from xxhash import xxh3_64_digest
 
 from ringwise.core.data import record as records
-from ringwise.core.data.ballots import BALLOT_BYTES, NO_BALLOT
-from ringwise.core.data.merging.linearizable import needs_conversion
+from ringwise.core.data.ballots import BALLOT_BYTES, NO_BALLOT, stamp_of
 from ringwise.core.data.record import (
     CHECKSUM,
     COUNT_AT,
@@ -41,6 +42,8 @@ from ringwise.core.data.record import (
 _DIGEST = slice(COUNT_AT, REGISTER_BALLOTS_AT)
 _PROMISED = slice(_DIGEST.stop, _DIGEST.stop + BALLOT_BYTES)
 _ACCEPTED = slice(_PROMISED.stop, _PROMISED.stop + BALLOT_BYTES)
+_FORM = slice(FORM_AT, COUNT_AT)
+_REGISTER = bytes([REGISTER])
 _CHANGE = bytes([REGISTER_CHANGE])
 
 
@@ -76,11 +79,15 @@ class Change(NamedTuple):
     digest: bytes  # of the result
 
 
+def is_register(record: bytes) -> bool:
+    return record[_FORM] == _REGISTER
+
+
 def decode(record: bytes) -> Register:
     """Decodes a *register*, the Paxos record of release 0.4.0, into its ballots and its state. Any other record becomes the
     state of a register without ballots.
     """
-    if not needs_conversion(record):
+    if not is_register(record):
         return Register(NO_BALLOT, NO_BALLOT, record)
     state = records.state_of(record)
     base = b"" if isinstance(record, Indexed) else record[REGISTER_BASE_AT : len(record) - len(state)]
@@ -88,7 +95,7 @@ def decode(record: bytes) -> Register:
 
 
 def is_change(logged: bytes) -> bool:
-    return logged[FORM_AT:COUNT_AT] == _CHANGE
+    return logged[_FORM] == _CHANGE
 
 
 def decode_change(logged: bytes) -> Change:
@@ -112,6 +119,48 @@ def votes_needed(owners: int) -> int:
     """
     majority = owners // 2 + 1
     return owners - (majority - 1) // 2
+
+
+def ordinary_state(record: bytes) -> bytes:
+    """Returns the state from before the key became linearizable, or b"" if an accepted state has replaced it for good. A record
+    that is no register is returned unchanged.
+    """
+    register = decode(record)
+    return register.state if register.accepted == NO_BALLOT else register.base
+
+
+def without_dead_state(record: bytes, stamp: int) -> bytes | None:
+    """Returns what one round of tombstone collection (V8) leaves of a register: first its promise, and then b"".
+
+    Returns None if the register has to stay, because it has a base, or because its promise is later than `stamp`. The
+    proposer may still use such a ballot.
+    """
+    register = decode(record)
+    if register.base or stamp_of(register.promised) > stamp:
+        return None
+    # The state and the promise go in separate rounds. Otherwise an owner that has dropped its promise could acknowledge an
+    # ordinary write, which the accepted state of a slower owner would then replace.
+    return b"" if register.accepted == NO_BALLOT else Register(register.promised, NO_BALLOT, b"").encode()
+
+
+def lasting(copies: Collection[bytes], votes: Sequence[bytes], owners: int) -> bytes | None:
+    """Returns the newest of `copies` whose state Paxos may have chosen, so that a client may have seen it, or None.
+
+    `votes` are the records of a majority of the key's `owners`, with b"" for an owner that has no record.
+    """
+    ballots = [decode(each).accepted for each in votes]
+
+    def may_last(copy: bytes) -> bool:
+        ballot = decode(copy).accepted
+        if not is_fast(ballot):
+            return ballot != NO_BALLOT
+        return owners - sum(each != ballot for each in ballots) >= votes_needed(owners)
+
+    def age(copy: bytes) -> tuple[bytes, bytes]:
+        register = decode(copy)
+        return register.accepted, register.promised
+
+    return max(filter(may_last, copies), key=age, default=None)
 
 
 def merge(local: bytes, other: bytes, merge_ordinary: Callable[[bytes, bytes], bytes], is_copy: bool) -> bytes:

@@ -21,6 +21,7 @@ from ringwise.core.data.collections.head import has_pages
 from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.linearizable import needs_settling
 from ringwise.core.data.record import Record, Sibling, is_row
 from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, YIELDS, expiry_of, is_value, newest_of
 from ringwise.core.data.types.or_map import HASH, Fields
@@ -94,6 +95,11 @@ class DeadState(Struct, frozen=True):
             context = Context([], [each.dot for each in content], self.last_stamp)
             record = dots.write_each(record, [(MEMBER_TOMBSTONE, b"")], context, 0, derived=True)
         return record
+
+
+def may_have_remainder(record: bytes) -> bool:
+    """Returns whether an owner may replace the record alone. It may not if the record is partial, or needs settling."""
+    return not (needs_settling(record) or versions.is_partial(record))
 
 
 def _is_content(version: Sibling) -> bool:

@@ -10,8 +10,9 @@ from math import isnan
 from xxhash import xxh3_64_digest
 
 from ringwise.core.data import record as records
-from ringwise.core.data.merging import conversion, versions
-from ringwise.core.data.merging.linearizable import needs_conversion
+from ringwise.core.data.ballots import stamp_of
+from ringwise.core.data.collections.head import collection_in
+from ringwise.core.data.merging import register, versions
 from ringwise.core.data.record import (
     CHECKSUM,
     COUNT_AT,
@@ -51,13 +52,26 @@ def check_record(record: bytes) -> int:
         if xxh3_64_digest(record[FORM_AT:]) != record[CHECKSUM]:
             raise RecordDamaged("its checksum does not match")
         return int.from_bytes(record[STAMP_AT:DOT_AT])
-    if not needs_conversion(record):
+    if not register.is_register(record):
         _check_state(record, _STATES_AND_DELTA)
         return versions.max_stamp(record)
-    stamp, states = conversion.checked_parts(record)
+    content = register.decode(record)
+    if content.encode() != record:
+        raise RecordDamaged("its checksum does not match")
+    states = [state for state in (content.state, content.base) if state]
     for state in states:
         _check_state(state, _STATES)
-    return max([stamp, *map(versions.max_stamp, states)])
+    return max(stamp_of(content.promised), stamp_of(content.accepted), *map(versions.max_stamp, states))
+
+
+def check_head(record: bytes) -> int:
+    """Does as `check_record` for a decoded head, whose members are checked with their pages."""
+    collection = collection_in(record)
+    assert collection is not None
+    without_members = records.encode(collection.with_siblings(list(collection.others)))
+    if register.is_register(record):
+        without_members = register.decode(record)._replace(state=without_members).encode()
+    return max(check_record(without_members), versions.max_stamp(collection))
 
 
 def is_state(record: bytes) -> bool:

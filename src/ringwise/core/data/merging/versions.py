@@ -52,7 +52,6 @@ from ringwise.core.data.merging.linearizable import (
     ONLY_LINEARIZABLE_FLAG,
     has_linearizable_flag,
     is_set_aside,
-    needs_conversion,
 )
 from ringwise.core.data.record import (
     AFTER_FORM,
@@ -181,7 +180,7 @@ def copy_merge(local: bytes, other: bytes) -> bytes:
     This differs from `merge` only for Paxos records of release 0.4.0. The new owner takes the state with the greater accepted
     ballot, even if it has promised a still greater ballot.
     """
-    if local and other and (needs_conversion(local) or needs_conversion(other)):
+    if local and other and (register.is_register(local) or register.is_register(other)):
         return _merge_registers(local, other, is_copy=True)
     return merge(local, other)
 

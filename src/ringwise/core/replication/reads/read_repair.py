@@ -23,8 +23,9 @@ from ringwise.core.data.collections.collection_excerpts import is_excerpt
 from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.merging import conversion, versions
-from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_linearizable, needs_conversion
+from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.copies import needs_count, recovered
+from ringwise.core.data.merging.linearizable import is_linearizable, needs_settling
 from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import FORM_AT, ROWS, Indexed, head_of
@@ -32,7 +33,7 @@ from ringwise.core.data.strings.large_string import as_large
 from ringwise.core.errors import Failure, ReadNotAnswered, UnknownOutcome
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.local.shared_state import SharedState
-from ringwise.core.operations.linearizable_flag import merge_unconverted
+from ringwise.core.operations.linearizable_flag import merge_counted
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replication.reads.batch import Names, ReadBatch
 from ringwise.core.replication.routes import ByConsensus
@@ -109,9 +110,8 @@ class ReadRepair:
             batch.sinks[ordinal].found(batch.indexes[ordinal], others[0])
             return
         record = batch.records[ordinal]
-        has_old_format = is_synced and any(map(needs_conversion, (record, *others)))
-        if has_old_format and not any(map(has_linearizable_flag, (record, *others))):
-            self._answer_unconverted(batch, ordinal, others)
+        if is_synced and needs_count((record, *others)):
+            self._answer_counted(batch, ordinal, others)
             return
         if batch.without_copy and others and not batch.owned:
             agree = len(others) == _copies_read(batch, ordinal) == others.count(others[0])
@@ -128,18 +128,16 @@ class ReadRepair:
         else:
             self._answer_with(batch, ordinal, record, others, agree)
 
-    def _answer_unconverted(self, batch: ReadBatch, ordinal: int, others: list[bytes]) -> None:
-        """Answers a linearizable read of a key whose records still have the Paxos format of release 0.4.0. The reader gets
-        the merge of those records (V10).
+    def _answer_counted(self, batch: ReadBatch, ordinal: int, others: list[bytes]) -> None:
+        """Answers a linearizable read of a key whose state depends on how many owners have each record (V10).
 
-        No repair is sent, because only an operation that the owners agree on by consensus may convert a record to the present
-        format.
+        No repair is sent, because only an agreed step can settle the key.
         """
         sink = batch.sinks[ordinal]
         index = batch.indexes[ordinal]
         answers = [*others, *[batch.records[ordinal]] * (batch.tally.acknowledged(ordinal) - len(others))]
         try:
-            record = merge_unconverted(answers, len(batch.sets[ordinal].owners))
+            record = merge_counted(answers, len(batch.sets[ordinal].owners))
         except PageUnreadable as fault:
             sink.failed(index, fault.failure)
         else:
@@ -200,10 +198,10 @@ class ReadRepair:
         sink = batch.sinks[ordinal]
         index = batch.indexes[ordinal]
         if batch.level is None:
-            record = conversion.without_failed_state(record, others, len(batch.replicas.owners))
+            record = recovered(record, others, len(batch.replicas.owners))
         is_synced = batch.level is not None and batch.level.synced
         # A merge hides a tentative state, which may still fail.
-        is_flagged = is_linearizable(record) or (ordinal in batch.raw and any(map(needs_conversion, others)))
+        is_flagged = is_linearizable(record) or (ordinal in batch.raw and any(map(needs_settling, others)))
         if is_flagged and not (batch.level is None or is_synced):  # V10
             sink.found_linearizable(index)
             if ordinal not in batch.raw:

@@ -22,7 +22,7 @@ from ringwise.core.data.collections.collection_sync import RECORD_BYTES_MAX, goe
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.linearizable import needs_conversion
+from ringwise.core.data.merging.linearizable import may_replace_base
 from ringwise.core.data.record import CHECKSUM, FORM_AT, ROWS, UNKNOWN, Dot, head_of
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.data.types.counter import is_value
@@ -296,8 +296,8 @@ class WriteBatches:
                 record = collection_sync.ready_to_send(base, record, local_record)
         if batch.local:
             self._journal.stage(slot, row_key, base, state)
-        if record and record[FORM_AT] > ROWS and needs_conversion(record):  # the form saves most writes a call
-            base = UNKNOWN  # V10: an owner merges it, since it has promises of its own
+        if record and record[FORM_AT] > ROWS and not may_replace_base(record):  # the form saves most writes a call
+            base = UNKNOWN  # V10: so that the owners merge it
         batch.rows.append((slot, row_key, base, record, sink, index))
         return state
 

@@ -1,0 +1,58 @@
+"""What a merge of several owners' copies has left out, because their key is linearizable (V10)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from functools import reduce
+
+from ringwise.core.data.ballots import NO_BALLOT
+from ringwise.core.data.merging import register, versions
+from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_linearizable, is_set_aside
+from ringwise.core.data.merging.register import Register, is_register, ordinary_state
+from ringwise.core.data.record import FORM_AT, REGISTER
+
+
+def meets_linearizable(merged: bytes, local: bytes, incoming: bytes) -> bool:
+    """Returns whether the merge of `local` and `incoming` into `merged` concerns a linearizable key."""
+    # hot path
+    if is_linearizable(merged) or (local and local[FORM_AT] == REGISTER):
+        return True
+    return incoming is not merged and is_register(incoming)
+
+
+def states_set_aside(merged: bytes, inputs: Iterable[bytes]) -> Iterator[bytes]:
+    """Yields the ordinary states of `inputs` that their merge has left out.
+
+    A state counts as left out even if the accepted state of a register includes it, because Paxos may never choose that.
+    """
+    kept = ordinary_state(merged)
+    for each in inputs:
+        if is_register(merged) or is_register(each) or is_set_aside(each):
+            state = ordinary_state(each)
+            if not versions.has_seen_all(kept, state):
+                yield state
+
+
+def is_refused(theirs: bytes, merged: bytes) -> bool:
+    """Returns whether the merge has refused a later state in `theirs`. Only an agreed step can then make the owners equal."""
+    return not has_linearizable_flag(merged) and register.decode(merged).accepted < register.decode(theirs).accepted
+
+
+def needs_count(copies: Collection[bytes]) -> bool:
+    """Returns whether a merge cannot tell the key's state, because that depends on how many owners have each copy."""
+    return any(map(is_register, copies)) and not any(map(has_linearizable_flag, copies))
+
+
+def recovered(merged: bytes, inputs: Iterable[bytes], owners: int) -> bytes:
+    """Returns what an owner stores in the place of a record that it has lost (S4). `inputs` are the other owners' records.
+
+    That is their merge, unless the merge is tentative and too many of the `owners` have writes that it lacks. By storing it,
+    this owner would vote for a state that Paxos can no longer choose.
+    """
+    fast = register.decode(merged)
+    if not register.is_fast(fast.accepted):
+        return merged
+    refusing = [state for state in map(ordinary_state, inputs) if not versions.covers(fast.base, state)]
+    if owners - len(refusing) >= register.votes_needed(owners):
+        return merged
+    return Register(fast.promised, NO_BALLOT, reduce(versions.merge, refusing, fast.base)).encode()
