@@ -20,7 +20,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from ringwise.core.cluster.lineage import Duplicate, Outdated
-from ringwise.core.data.merging.versions import is_dead
+from ringwise.core.data.merging.reading import is_dead
 from ringwise.core.peers.disk_marks import INTERVAL_MS
 from sim.history import Operation
 from sim.machine import DiskImage, Machine

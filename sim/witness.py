@@ -19,7 +19,9 @@ from math import inf
 from ringwise.core.data import record
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.merging.versions import is_dead, removed_members, seen_dots, without_members
+from ringwise.core.data.merging.reading import is_dead
+from ringwise.core.data.merging.removals import removed_members, without_members
+from ringwise.core.data.merging.versions import seen_dots
 from ringwise.core.data.record import Record
 from ringwise.core.data.types.counter import YIELDS, is_session, is_value
 from ringwise.core.handoff.hints import BUCKET as HINTS

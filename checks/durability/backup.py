@@ -30,7 +30,7 @@ from harness.trials import Parser, Trial
 
 from ringwise import Client
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.merging.versions import is_dead
+from ringwise.core.data.merging.reading import is_dead
 from ringwise.core.repair.merkle_tree import MerkleTree
 from ringwise.storage.backups.backup import Backup, Snapshot, prefixes_of, snapshots_in
 from ringwise.storage.backups.reader import records_in

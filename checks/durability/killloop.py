@@ -32,7 +32,7 @@ from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import BTREE, ENGINES, LSM, MEMORY, BucketIncarnation, first_incarnation, storage_key
 from ringwise.core.data.merging.dots import DotSource
-from ringwise.core.data.merging.versions import value_of
+from ringwise.core.data.merging.reading import value_of
 from ringwise.core.peers.chunks import Row, encode_rows
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines import btree

@@ -61,7 +61,7 @@ from ringwise.core.data.collections.head import Generation, encode_head
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.pages import NUMBER_BYTES, as_lists
 from ringwise.core.data.keys import ENGINE_SHIFT, ENGINES, BucketIncarnation, pages_of, split_storage_key, storage_key
-from ringwise.core.data.merging import logged, register, versions
+from ringwise.core.data.merging import logged, reading, register, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.outline import encode_outline, whole_size_of
 from ringwise.core.data.merging.register import is_register
@@ -618,7 +618,7 @@ def stream_row() -> Decoder:
         ]
         (copied := Collector("stream")).add(streams.copied_rows(streams.stream_of(working_copy)))
         check_record(records.encoded(working_copy.record))
-        return delivered, copied.members, stream_rows.described(data), versions.siblings(working_copy.record, 1)
+        return delivered, copied.members, stream_rows.described(data), reading.siblings(working_copy.record, 1)
 
     samples = [
         stream_rows.ENTRIES + entry + b"tag..tag\0" + stream_rows.pack_fields([b"field", b"value"]),

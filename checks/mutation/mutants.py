@@ -49,6 +49,13 @@ FIXED = tomllib.loads(Path(__file__).with_name("fixed_mutants.toml").read_text()
 FILES = (
     "core/peers/tally.py",
     "core/data/merging/versions.py",
+    "core/data/merging/reading.py",
+    "core/data/merging/contexts.py",
+    "core/data/merging/shadowing.py",
+    "core/data/merging/removals.py",
+    "core/data/merging/expiries.py",
+    "core/data/merging/agreed.py",
+    "core/data/merging/increments.py",
     "core/data/merging/dots.py",
     "core/data/record.py",
     "core/handoff/hints.py",

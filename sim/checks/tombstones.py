@@ -7,7 +7,7 @@ Collection is suspended while other checks compare owners, since the owners do n
 
 from collections.abc import Iterator, Sequence
 
-from ringwise.core.data.merging.versions import is_dead
+from ringwise.core.data.merging.reading import is_dead
 from sim.cluster import Cluster
 from sim.history import Violation
 

@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import BucketRules
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.types.counter import amount_text
 from ringwise.core.data.types.or_map import HASH, score_bytes
 from ringwise.core.hybrid_clock import HybridClock
@@ -105,6 +105,6 @@ class StoreAll(Change):
 
 class Copy(Change):
     def __init__(self, source, wall_ms, bytes_max, replaces=True, expiry_ms=None):
-        shown = versions.visible_version(source, wall_ms)
+        shown = reading.visible_version(source, wall_ms)
         head = replaces, bytes_max, expiry_ms or shown.expiry_ms, shown.flags, shown.content_type.encode()
         super().__init__(copy.place, *head, *copy.copied_values(source, shown, wall_ms))

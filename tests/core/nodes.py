@@ -28,7 +28,8 @@ from ringwise.core.data.keys import (
 )
 from ringwise.core.data.merging.field_times import expiries_around
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
-from ringwise.core.data.merging.versions import is_dead, max_stamp
+from ringwise.core.data.merging.reading import is_dead
+from ringwise.core.data.merging.versions import max_stamp
 from ringwise.core.data.record import is_intact
 from ringwise.core.data.row_batch import BatchMaker
 from ringwise.core.errors import Failure, OverLimit, RecordDamaged

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.core.nodes import Heard
 
 from ringwise.core.consistency import Level
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.errors import (
     Failure,
 )
@@ -17,7 +17,7 @@ R3 = Level.parse(b"r=3")
 def value(heard: Heard, index: int, wall_ms: int = 1_700_000_000_000) -> bytes | None:
     kind, record = heard.outcomes[index]
     assert kind == "found" and isinstance(record, bytes)
-    return versions.value_of(record, wall_ms)
+    return reading.value_of(record, wall_ms)
 
 
 def error(heard: Heard, index: int) -> Failure:

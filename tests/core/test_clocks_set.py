@@ -11,7 +11,7 @@ from tests.core.rebalancing.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, LINEARIZABLE, ONE, QUORUM
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import StampTooFar
 from ringwise.core.hybrid_clock import wall_of
@@ -66,12 +66,12 @@ class Clocks(Moves):
         return result[1] if outcome == "updated" else result
 
     def value(self, key=KEY):
-        return versions.value_of(self.do(self.nodes[0].get, key, ALL), self.wall_ms)
+        return reading.value_of(self.do(self.nodes[0].get, key, ALL), self.wall_ms)
 
     def lock(self, node, name, ttl_ms=30_000):
         """Tries to take the lock, and returns its holder."""
         arguments = NX, b"", name, node.wall_ms + ttl_ms, 0, 0
-        return versions.value_of(self.do(node.update, KEY, "set_if", arguments, LINEARIZABLE), 0)
+        return reading.value_of(self.do(node.update, KEY, "set_if", arguments, LINEARIZABLE), 0)
 
 
 @with_and_without_restarts
@@ -178,7 +178,7 @@ def test_a_hash_from_the_future_expires_and_begins_anew():
     node = cluster.nodes[0]
 
     def add(field):
-        return set(versions.fields(cluster.do(node.update, KEY, "hash_set", (1 << 20, field, b"v"), ALL), node.wall_ms))
+        return set(reading.fields(cluster.do(node.update, KEY, "hash_set", (1 << 20, field, b"v"), ALL), node.wall_ms))
 
     add(b"a")
     cluster.set_clocks(0)
@@ -284,4 +284,4 @@ def test_the_requests_of_a_node_that_returns_to_its_own_clock_are_not_taken_for_
     assert sender.wall_ms == cluster.wall_ms
     for number in range(10):  # other nodes propose for most of these keys
         arguments = NX, b"", NEW, 0, 0, 0
-        assert versions.value_of(cluster.do(sender.update, b"%d" % number, "set_if", arguments, LINEARIZABLE), 0) == NEW
+        assert reading.value_of(cluster.do(sender.update, b"%d" % number, "set_if", arguments, LINEARIZABLE), 0) == NEW

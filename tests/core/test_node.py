@@ -11,7 +11,7 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, STRONG, Level
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import (
     NotReady,
@@ -222,7 +222,7 @@ def test_v5_a_later_set_elsewhere_is_not_shadowed_by_an_earlier_one_with_a_great
     assert value(heard, 2) == b"second"
     _, record = heard.outcomes[2]
     assert isinstance(record, bytes)
-    assert {s.value for s in versions.siblings(record, cluster.wall_ms)} == {b"first", b"second"}
+    assert {s.value for s in reading.siblings(record, cluster.wall_ms)} == {b"first", b"second"}
 
 
 def test_contexts_make_siblings_and_resolve_them() -> None:
@@ -236,14 +236,14 @@ def test_contexts_make_siblings_and_resolve_them() -> None:
     cluster.run()
     record = heard.outcomes[2][1]
     assert isinstance(record, bytes)
-    assert {s.value for s in versions.siblings(record, cluster.wall_ms)} == {b"Red", b"Blue"}
+    assert {s.value for s in reading.siblings(record, cluster.wall_ms)} == {b"Red", b"Blue"}
     b.write(b"k", Write(value=b"Purple", context=versions.context_of(record)), QUORUM, heard, 3)
     cluster.run()
     a.get(b"k", R3, heard, 4)
     cluster.run()
     record = heard.outcomes[4][1]
     assert isinstance(record, bytes)
-    assert [s.value for s in versions.siblings(record, cluster.wall_ms)] == [b"Purple"]
+    assert [s.value for s in reading.siblings(record, cluster.wall_ms)] == [b"Purple"]
 
 
 @pytest.mark.parametrize("level", [ALL, STRONG])
@@ -468,7 +468,7 @@ def test_b1_what_follows_a_write_that_waits_for_the_document_stays_behind_it() -
     assert value(heard, 2) == b"1"
     kind, states = heard.outcomes[3]
     assert kind == "updated" and isinstance(states, tuple)
-    assert versions.value_of(states[0], 0) == b"1" and versions.value_of(states[1], 0) is None
+    assert reading.value_of(states[0], 0) == b"1" and reading.value_of(states[1], 0) is None
 
 
 def test_more_operations_than_may_wait_are_refused_at_once() -> None:

@@ -44,7 +44,7 @@ from tests.server.racing import Client
 
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import make_table
-from ringwise.core.data.merging.versions import value_of
+from ringwise.core.data.merging.reading import value_of
 
 FOLDER = Path(__file__).with_name("transcripts")
 INDENT = "    "

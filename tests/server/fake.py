@@ -25,8 +25,8 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import Level
 from ringwise.core.data.keys import position_of
-from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.reading import visible_version
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure, Interrupted, QuorumNotReached, Refused
 from ringwise.core.fibers import Fibers
@@ -141,9 +141,7 @@ class FakeKeyCounter:
     @property
     def buckets(self) -> dict[int, BucketKeys]:
         wall_ms = self._node.now.wall_ms
-        alive = [
-            found for record in self._node.records.values() if (found := versions.visible_version(record, wall_ms))
-        ]
+        alive = [found for record in self._node.records.values() if (found := visible_version(record, wall_ms))]
         left_ms = [found.expiry_ms - wall_ms for found in alive if found.expiry_ms]
         return {0: BucketKeys(len(alive), len(left_ms), sum(left_ms) // max(1, len(left_ms)))} if alive else {}
 
@@ -344,7 +342,7 @@ class FakeNode:
         found = [
             (key, self.records[key])
             for _, key in names[:count]
-            if matcher(pattern)(key) and versions.visible_version(self.records[key], self.now.wall_ms) is not None
+            if matcher(pattern)(key) and visible_version(self.records[key], self.now.wall_ms) is not None
         ]
         self._answer(partial(done, Page(names[count][0] if len(names) > count else 0, found)))
 

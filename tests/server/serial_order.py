@@ -13,7 +13,7 @@ from tests.server.fake import Connection, FakeNode
 from tests.server.racing import encoded, parsed, says
 
 from ringwise.admin.transfer.entry import Collector
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.types.or_map import STREAM
 from ringwise.core.operations.copy import copied_values
 
@@ -23,7 +23,7 @@ KEYS = "kab"
 
 def shown(record, wall_ms):
     """The value, and its expiry in thousands of seconds."""
-    version = versions.visible_version(record, wall_ms)
+    version = reading.visible_version(record, wall_ms)
     values = version and copied_values(record, version, wall_ms)
     if version and version.content_type == STREAM.entry:  # without its tags and times
         (stream := Collector("stream")).add(values)

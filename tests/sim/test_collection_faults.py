@@ -15,7 +15,6 @@ from tests.sim.scenarios import ADDING, ADDING_MEMBERS, FIELDS, KILLS, NETWORK, 
 from ringwise.core.data.causal_context import DotSet
 from ringwise.core.data.collections import collection_changes, collection_merge, collection_sync, deltas
 from ringwise.core.data.collections.deltas import Revisions
-from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Dot
 from ringwise.core.operations.sets import set_add
 from ringwise.storage.log.replay import Replay
@@ -62,7 +61,7 @@ def removal_without_names(patch: Patch) -> None:
 
 def new_changes_not_sent(patch: Patch) -> None:
     """A reader with another state is told that there is nothing new."""
-    patch.setattr(versions, "reply_for", lambda record, digest: record if len(digest) == 8 else None)
+    patch.setattr(collection_sync, "answer", lambda record, digest: record if len(digest) == 8 else None)
 
 
 def only_the_last_change_sent(patch: Patch) -> None:

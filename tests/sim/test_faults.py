@@ -27,7 +27,7 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import Level
 from ringwise.core.data import keys
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.types import hyperloglog
@@ -426,7 +426,7 @@ def increment_written_as_a_sum(patch: Patch) -> None:
     """V9: the coordinator writes the new sum, so one of two increments at the same time is lost."""
 
     def put(working_copy, amount, *_):
-        shown = versions.value_of(working_copy.record, working_copy.wall_ms)
+        shown = reading.value_of(working_copy.record, working_copy.wall_ms)
         working_copy.write(Write(b"%d" % (number := int(shown or b"0") + int(amount))))
         return number
 
@@ -486,7 +486,7 @@ def field_increment_written_as_a_sum(patch: Patch) -> None:
     """V9: the coordinator writes the new sum, so one of two increments at the same time is lost."""
 
     def put(working_copy, bytes_max, field, amount, *_):
-        shown = (versions.fields(working_copy.record, working_copy.wall_ms) or {}).get(field, b"0")
+        shown = (reading.fields(working_copy.record, working_copy.wall_ms) or {}).get(field, b"0")
         OPERATIONS["hash_set"](working_copy, bytes_max, field, total := b"%d" % (int(shown) + int(amount)))
         return total
 

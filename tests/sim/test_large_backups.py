@@ -16,7 +16,7 @@ from ringwise.core.data.collections.head import collection_in
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, indexed_if_large
 from ringwise.core.data.collections.pages import hash_of
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.copies import copy_merge
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import encoded
 from ringwise.core.data.types.or_map import SORTED
@@ -112,7 +112,7 @@ def test_copies_that_differ_are_joined_and_restored_without_being_read_whole(day
     for machine in new.cluster.machines:
         for key, _, row_key, record in snapshot_of(day, machine).rows():
             if state := collection_in(record):
-                assert encoded(record) == encoded(reduce(versions.copy_merge, copies[key]))
+                assert encoded(record) == encoded(reduce(copy_merge, copies[key]))
                 anew = collection_in(indexed_if_large(encoded(record)))
                 if sorted_set := anew.by_type.get(SORTED.entry):
                     sorted_set.in_order()

@@ -13,7 +13,7 @@ from sim.scenario import Scenario
 from sim.workload import REGISTERS
 from tests.sim.planted import expect_caught, run_short
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import agreed
 
 
 def call(began_ms: float, ended_ms: float, command: str, reply: Reply = None, outcome: Outcome = "ok") -> Call:
@@ -276,7 +276,7 @@ def test_a_wrong_reply_in_a_long_run_is_found(seed: int, kind: str) -> None:
 
 def test_an_expiry_that_each_node_judges_by_its_own_clock_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     def own_clock(patch: pytest.MonkeyPatch) -> None:
-        patch.setattr(versions, "with_agreed_expiry", lambda record, _wall_ms: record)
+        patch.setattr(agreed, "with_agreed_expiry", lambda record, _wall_ms: record)
 
     skewed = Scenario(mix=REGISTERS, faults=("skew",))
     assert run_short(1, skewed).violations == []

@@ -15,6 +15,7 @@ from ringwise.core.data.collections.collection_changes import covering
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
+from ringwise.core.data.merging.reading import siblings, value_of
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.errors import RecordDamaged
@@ -74,12 +75,12 @@ class Story:
 
     def read(self, record: bytes, level: str = "quorum") -> Operation:
         reading = self.operation("inspect", level)
-        reading.siblings = [sibling.value for sibling in versions.siblings(record, 0)]
+        reading.siblings = [sibling.value for sibling in siblings(record, 0)]
         reading.new_context = versions.context_of(record).token(KEY) if record else b""
         return reading
 
     def get(self, record: bytes) -> None:
-        self.operation("get").result = versions.value_of(record, 0)
+        self.operation("get").result = value_of(record, 0)
 
     def scan(self, *keys: bytes, level: str = "quorum") -> Scan:
         scan = Scan(0, level, LEVELS[level][0], 10, self.now_ms, self.now_ms + 1, keys=set(keys))

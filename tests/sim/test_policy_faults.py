@@ -18,7 +18,7 @@ from tests.sim.scenarios import KILLS, NETWORK
 
 from ringwise.core.bucket_view import BucketView
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling
 from ringwise.core.operations.working_copy import WorkingCopy
@@ -32,14 +32,14 @@ CLOCKS = replace(PARTITIONS, nodes=5, faults=("skew", "break", "break"))
 
 
 def siblings_shown_although_the_last_write_wins(patch: Patch) -> None:
-    patch.setattr(Bucket, "visible_siblings", lambda _self, record, wall_ms: versions.siblings(record, wall_ms))
+    patch.setattr(Bucket, "visible_siblings", lambda _self, record, wall_ms: reading.siblings(record, wall_ms))
 
 
 def oldest_version_wins(patch: Patch) -> None:
     def oldest(record: bytes, wall_ms: int) -> list[Sibling]:
-        return versions.siblings(record, wall_ms)[-1:]
+        return reading.siblings(record, wall_ms)[-1:]
 
-    patch.setattr(versions, "latest", oldest)
+    patch.setattr(reading, "latest", oldest)
 
 
 def no_expiry_for_updates(patch: Patch) -> None:

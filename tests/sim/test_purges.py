@@ -13,7 +13,7 @@ from ringwise.core.data.collections import collection_sync, differences, ended_m
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageCold, may_wait
 from ringwise.core.data.merging import lifetime, long_join
-from ringwise.core.data.merging.versions import is_dead
+from ringwise.core.data.merging.reading import is_dead
 
 FEW, MANY = 30, 60
 # How to add a member, and how to read all.

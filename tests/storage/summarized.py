@@ -7,7 +7,7 @@ from xxhash import xxh3_64_digest
 
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of, slot_of_row
 from ringwise.core.data.keys import BucketIncarnation, is_page, split_storage_key, storage_key
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.merging.versions import Write
@@ -169,7 +169,7 @@ class Machine(StoreMachine):
 
     def ask_due(self, until_ms, then, limit=7) -> None:
         def is_dead(record):
-            return versions.is_dead(record, until_ms)
+            return reading.is_dead(record, until_ms)
 
         self.asked_ms = max(self.asked_ms, until_ms)
         self.store.due(DueQuestion(until_ms, limit, EVERY, is_dead, 1_000, self.is_held_up), then)

@@ -9,7 +9,8 @@ from tests.storage.snapshots import snapshot_of
 
 from ringwise.core.consensus.intents import Intent, Placement
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.merging.versions import context_of, value_of
+from ringwise.core.data.merging.reading import value_of
+from ringwise.core.data.merging.versions import context_of
 from ringwise.core.fibers import Future
 from ringwise.core.transactions.coordinator import Attempt
 from ringwise.storage.backups.backup import Backup

@@ -6,7 +6,7 @@ from tests.storage.snapshots import snapshot_of
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.ballots import ballot_of
-from ringwise.core.data.merging import register, versions
+from ringwise.core.data.merging import reading, register
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.register import is_register
 from ringwise.storage.backups.backup import Backup
@@ -30,4 +30,4 @@ def test_a_restore_has_the_late_writes(tmp_path, has_register, is_row, stamp, sh
         nodes[2].store.put(slot_of(b"k"), row_key, b"", late)
     ((slot, row, record),) = records_in(Backup([snapshot_of(node, tmp_path / node.name) for node in nodes]))
     assert (slot, row, is_register(record)) == (slot_of(b"k"), row_key, has_register)
-    assert [each.value for each in versions.siblings(record, 0)] == [shown]
+    assert [each.value for each in reading.siblings(record, 0)] == [shown]

@@ -15,7 +15,7 @@ from ringwise.core.data.collections import indexed_collection
 from ringwise.core.data.collections.head import encode_head
 from ringwise.core.data.collections.sent_pages import Pages
 from ringwise.core.data.keys import is_page, storage_key
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Record, Sibling, encoded
@@ -83,7 +83,7 @@ def test_s9_summaries_equal_the_records_after_a_power_cut_at_any_step(seed):
     machine.check()
     assert durable and not machine.store.mended
     records = machine.live_records()
-    dead = {row_key for row_key, record in records.items() if versions.is_dead(record, NOW_MS + 10_000)}
+    dead = {row_key for row_key, record in records.items() if reading.is_dead(record, NOW_MS + 10_000)}
     assert dead and machine.due(NOW_MS + 10_000)[0] == dead
 
 

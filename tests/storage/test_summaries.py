@@ -16,7 +16,7 @@ from tests.storage.summarized import EVERY, KEYS, NOW_MS, SMALL, TOMBSTONE, VALU
 
 from ringwise.core.cluster.ring import POSITIONS_END, SLOTS, slot_of, slot_of_row
 from ringwise.core.data.keys import HINTS, POSITION_BITS, BucketIncarnation, key_of, position_of, storage_key
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.local.counts import SIZE_AT
 from ringwise.core.repair.merkle_tree import LEAF_BITS, LEAF_SHIFT, leaf_of
@@ -162,7 +162,7 @@ class Histories(RuleBasedStateMachine):
         assert not self.machine.store.mended
         self.machine.flush_memtable()
         end_ms = self.wall_ms + 4 * DAY_MS
-        dead = {row_key for row_key, each in self.machine.live_records().items() if versions.is_dead(each, end_ms)}
+        dead = {row_key for row_key, each in self.machine.live_records().items() if reading.is_dead(each, end_ms)}
         assert self.machine.due(end_ms)[0] == dead
 
 

@@ -36,7 +36,7 @@ from ringwise.core.cluster.document import BucketRules
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.merging.versions import visible_version
+from ringwise.core.data.merging.reading import visible_version
 from ringwise.core.data.record import state_of
 from ringwise.core.data.types.or_list import elements
 from ringwise.core.data.types.or_map import unpack_field

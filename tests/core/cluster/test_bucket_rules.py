@@ -18,7 +18,7 @@ from ringwise.core.cluster.paxos_messages import Learn
 from ringwise.core.cluster.ring import OWN_NUMBERS, slot_of_row
 from ringwise.core.consistency import ALL_OWNERS, LEVELS, ONE, QUORUM, STRONG, Level
 from ringwise.core.data.keys import BucketIncarnation, key_of
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import decode
 from ringwise.core.data.types.or_set import MEMBER
@@ -333,7 +333,7 @@ def test_where_the_last_write_wins_a_deletion_hides_what_is_older() -> None:
     merged = versions.merge(cluster.stores[0].records[row_key], cluster.stores[1].records[row_key])
     assert len(decode(merged).siblings) == 2
     assert first.bucket.visible_siblings(merged, cluster.wall_ms) == []
-    assert len(versions.siblings(merged, cluster.wall_ms)) == 1
+    assert len(reading.siblings(merged, cluster.wall_ms)) == 1
 
 
 def ttl_ms(cluster: Cluster, at: BucketView, key: bytes) -> int:
@@ -343,7 +343,7 @@ def ttl_ms(cluster: Cluster, at: BucketView, key: bytes) -> int:
     cluster.run()
     _, found = heard.outcomes[0]
     assert isinstance(found, bytes)
-    shown = versions.visible_version(found, cluster.wall_ms)
+    shown = reading.visible_version(found, cluster.wall_ms)
     assert shown is not None
     return shown.expiry_ms - cluster.wall_ms if shown.expiry_ms else 0
 

@@ -14,7 +14,7 @@ from tests.core.nodes import Cluster, DictStore, Heard
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import LINEARIZABLE, STRONG
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.errors import Failure, Refused, Relayed, UnknownOutcome
 from ringwise.core.node import Node
 from ringwise.core.operations.conditional import EQUAL
@@ -87,7 +87,7 @@ class Client(Sink):
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
         command = self.open[1] if self.open is not None else ANSWERED_TWICE
-        value = versions.value_of(after, 0)
+        value = reading.value_of(after, 0)
         if command[0] == b"GET":
             reply: bytes | int | None = value
         elif command[0] == b"DELEX":
@@ -217,4 +217,4 @@ def state(heard: Heard, index: int) -> bytes | None:
         assert isinstance(record, tuple)
         record = record[1]
     assert isinstance(record, bytes), heard.outcomes[index]
-    return versions.value_of(record, 0)
+    return reading.value_of(record, 0)

@@ -9,7 +9,7 @@ from tests.core.replacing import LIVE
 
 from ringwise.core.consensus import fast_path
 from ringwise.core.consistency import STRONG
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.fibers import wait
 from ringwise.core.operations.receipt import StepWithReceipt, decode_receipt
@@ -25,7 +25,7 @@ class Append(Step, kw_only=True):
     decides = True
 
     def run(self, working_copy):
-        value = (versions.value_of(working_copy.record, working_copy.wall_ms) or b"") + b"x"
+        value = (reading.value_of(working_copy.record, working_copy.wall_ms) or b"") + b"x"
         while self.waits:
             wait(self.waits.pop())
         working_copy.write(versions.Write(value))

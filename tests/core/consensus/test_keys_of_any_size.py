@@ -4,7 +4,7 @@ import pytest
 from tests.server.in_pages import COUNT, never_whole  # noqa: F401
 from tests.server.racing import Racing, says
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.merging.linearizable import has_linearizable_flag
 
 
@@ -27,7 +27,7 @@ class Scene(Racing):
         )
         record = self.at(nodes[0])
         assert has_linearizable_flag(record)
-        return versions.fields(record, self.wall_ms)
+        return reading.fields(record, self.wall_ms)
 
     def change_without(self, owner, count):
         self.split(self.owners[owner])

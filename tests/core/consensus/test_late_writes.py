@@ -9,7 +9,7 @@ from tests.core.rebalancing.moves import KEY, SLOT, Moves
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import LINEARIZABLE, ONE, QUORUM
 from ringwise.core.data import record as records
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.operations.working_copy import NX
 
 SIZE = 1 << 25
@@ -37,7 +37,7 @@ class Scene(Moves):
         return heard.outcomes[0][1]
 
     def value(self):
-        return versions.value_of(self.healed(), self.wall_ms)
+        return reading.value_of(self.healed(), self.wall_ms)
 
     def cut_off_owner(self):
         """Returns an owner of the majority, and the one that is alone with a fallback node."""
@@ -85,7 +85,7 @@ def test_a_later_expire_of_the_register_applies_to_the_late_value():
     scene.create(near, b"a")
     scene.set(far, b"b")
     scene.run_at(near, QUORUM, "expire", expiry_ms := scene.wall_ms + 60_000, 0)
-    shown = versions.visible_version(scene.healed(), scene.wall_ms)
+    shown = reading.visible_version(scene.healed(), scene.wall_ms)
     assert (shown.value, shown.expiry_ms) == (b"b", expiry_ms)
 
 
@@ -114,7 +114,7 @@ def test_the_only_copy_survives_an_accept(restarts):
     assert b"late" not in far.store.find(SLOT, far.bucket.row_key(KEY))
     if restarts:
         scene.restart(far, far.member.peer_port)
-    assert set(versions.members(scene.healed(), scene.wall_ms)) == {b"first", b"agreed", b"late", b"next"}
+    assert set(reading.members(scene.healed(), scene.wall_ms)) == {b"first", b"agreed", b"late", b"next"}
 
 
 @pytest.mark.parametrize("fields", [1, 1000])
@@ -127,7 +127,7 @@ def test_a_late_increment_does_not_bring_back_a_removed_total(fields):
     scene.run_at(near, LINEARIZABLE, "hash_remove", b"removed")
     for field in (b"removed", b"new"):
         scene.run_at(far, ONE, "hash_increment", SIZE, field, b"1", 0)
-    shown = versions.fields(scene.healed(), scene.wall_ms)
+    shown = reading.fields(scene.healed(), scene.wall_ms)
     assert (len(shown), shown.get(b"removed"), shown.get(b"new")) == (fields + 1, None, b"1")
 
 

@@ -9,7 +9,7 @@ from ringwise.core.consensus.leased_key import SECOND_READ
 from ringwise.core.consensus.recovery import FORGET_SHARE
 from ringwise.core.consensus.write_barrier import ROOM
 from ringwise.core.consistency import LOCAL_QUORUM, QUORUM, STRONG, SYNCED, Level
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import agreed, reading, versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.hybrid_clock import stamp_at
@@ -56,7 +56,7 @@ def test_a_grant_is_no_promise_if_the_own_vote_cannot_be_logged(scene):
 def test_a_promise_for_ordinary_steps_does_not_cover_a_linearizable_key(scene):
     record = written(scene, 1)
     assert is_promised(scene, scene.lease(), record=record)
-    assert not is_promised(scene, scene.lease(), record=versions.with_linearizable_flag(record))
+    assert not is_promised(scene, scene.lease(), record=agreed.with_linearizable_flag(record))
 
 
 def test_a_promise_ends_when_a_step_since_then_could_be_forgotten(scene):
@@ -204,7 +204,7 @@ def test_a_key_begins_anew_above_the_tombstone_of_what_was_evicted(scene, is_tra
     if is_transaction:
         scene.keys.hide_evicted(working_copy, scene.slot, scene.key().row_key)
     tombstone = scene.keys.with_tombstone(working_copy)
-    assert versions.value_of(versions.merge(evicted, tombstone), scene.wall_ms) is None
+    assert reading.value_of(versions.merge(evicted, tombstone), scene.wall_ms) is None
     working_copy.write(Write(b"new"))
     assert versions.max_stamp(working_copy.record) > versions.max_stamp(tombstone)
     assert scene.keys.with_tombstone(working_copy) == working_copy.record

@@ -10,7 +10,7 @@ from tests.core.nodes import Cluster, Heard
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import LINEARIZABLE, ONE, QUORUM
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import QuorumNotReached
@@ -74,7 +74,7 @@ def test_a_value_is_shown_until_its_expiry_is_agreed() -> None:
         node.get(b"k", ONE, heard, index + 1)
         cluster.run()
         record = heard.outcomes[index + 1][1]
-        assert isinstance(record, bytes) and versions.value_of(record, node.now.wall_ms) == b"mine"
+        assert isinstance(record, bytes) and reading.value_of(record, node.now.wall_ms) == b"mine"
     cluster.ahead_ms = cluster.nodes[2].now.uncertainty_ms = 0
     for _ in range(110):
         cluster.pass_time(10)
@@ -130,7 +130,7 @@ def test_an_owner_that_missed_a_change_gets_the_next_one() -> None:
         cluster.run()
     assert [kind for kind, _ in heard.outcomes.values()] == ["stored"] * 4
     (record,) = {store.records[proposer.bucket.row_key(b"k")] for store in cluster.stores}
-    assert versions.value_of(record, 0) == b"4"
+    assert reading.value_of(record, 0) == b"4"
 
 
 @pytest.mark.parametrize("rounds", [1, 2])
@@ -233,4 +233,4 @@ def test_a_set_that_meets_the_first_linearizable_operation_takes_effect_once(see
     (written, _), (kind, states) = heard.outcomes[0], heard.outcomes[1]
     if written == "stored" and kind == "updated":
         assert isinstance(states, tuple)
-        assert state(heard, 2) == (b"b" if versions.value_of(states[0], 0) == b"a" else b"a")
+        assert state(heard, 2) == (b"b" if reading.value_of(states[0], 0) == b"a" else b"a")

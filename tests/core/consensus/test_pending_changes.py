@@ -7,7 +7,7 @@ from tests.core.changes import BUCKET, AddMembers
 
 from ringwise.core.consensus.pending_changes import Unmerged, merge_pending
 from ringwise.core.data.collections.collection_sync import changes_since, stub
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import agreed, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.operations.group import WorkingCopies
@@ -55,7 +55,7 @@ def test_an_absent_key_gets_no_change_that_may_have_been_evicted(evicted_upto, i
 
 
 def test_a_linearizable_change_is_never_taken_for_evicted():
-    change = versions.with_linearizable_flag(value(b"x", 10))
+    change = agreed.with_linearizable_flag(value(b"x", 10))
     assert merged(b"", change, evicted_upto=99) == (change, ALL_MERGED)
 
 
@@ -73,7 +73,7 @@ def test_a_copy_for_a_key_out_of_reach_is_lacking_unless_it_is_stored(has_result
 
 
 def test_an_ordinary_change_of_a_key_that_has_become_linearizable_is_a_late_write():
-    record, change = versions.with_linearizable_flag(value(b"x", 10)), value(b"y", 20)
+    record, change = agreed.with_linearizable_flag(value(b"x", 10)), value(b"y", 20)
     assert merged(record, change) == (record, Unmerged({ROW: change}, {}, set()))
 
 

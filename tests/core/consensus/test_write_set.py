@@ -11,7 +11,7 @@ from ringwise.core.consensus.write_set import WriteSet
 from ringwise.core.consistency import ONE, QUORUM, STRONG
 from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import agreed, versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.errors import Failure
@@ -193,7 +193,7 @@ def test_a_record_that_too_few_owners_have_is_confirmed_unless_the_write_has_all
     [(True, (False, True), True), (True, (False, False), False), (False, (True, True), False)],
 )
 def test_a_pending_change_of_a_linearizable_key_is_synced_at_any_level(scene, is_pending, marks, is_synced):
-    records = [versions.with_linearizable_flag(after_set(scene)) if mark else after_set(scene) for mark in marks]
+    records = [agreed.with_linearizable_flag(after_set(scene)) if mark else after_set(scene) for mark in marks]
     changes = dict(zip(KEYS, records, strict=False))
     writes = gathered(scene, pending=changes) if is_pending else gathered(scene, changes)
     assert finish(scene, writes.store_chosen, b"") == ["done"]

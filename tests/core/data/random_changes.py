@@ -4,7 +4,7 @@ from tests.core.changes import BUCKET, Stopped
 
 from ringwise.core.data import record as records
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.types import or_list
 from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.data.types.sorted_set import ranked
@@ -70,7 +70,7 @@ def as_bytes(state):
 
 def shown(kind, state, wall_ms):
     if kind == "zset":
-        scores = versions.scores(state, wall_ms)
+        scores = reading.scores(state, wall_ms)
         return len(scores), dict(scores), list(ranked(scores))
-    found = {"set": versions.members, "hash": versions.fields, "list": or_list.elements}[kind](state, wall_ms)
+    found = {"set": reading.members, "hash": reading.fields, "list": or_list.elements}[kind](state, wall_ms)
     return len(found), dict(found) if kind == "hash" else sorted(found) if kind == "set" else list(found)

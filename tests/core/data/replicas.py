@@ -10,7 +10,7 @@ from tests.core.changes import Change, Expire, Increment
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.data import record
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.types import counter as counters
@@ -59,7 +59,7 @@ class Replica:
         self.state = Expire(expiry_ms).apply(self.dots, self.state, self.next_stamp(), wall_ms)
 
     def value(self, wall_ms: int = NOW_MS) -> bytes | None:
-        return versions.value_of(self.state, wall_ms)
+        return reading.value_of(self.state, wall_ms)
 
     def merge(self, state: bytes) -> None:
         self.state = versions.merge(self.state, state)

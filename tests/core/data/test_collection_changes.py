@@ -10,7 +10,7 @@ from tests.core.forms import ALWAYS, NEVER, opening, tiny_pages
 from ringwise.core.data import record as records
 from ringwise.core.data.collections import collection_sync, deltas
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.errors import CollectionTooLarge
@@ -79,7 +79,7 @@ def test_writes_that_become_one_change_have_the_results_of_single_ones(kind):
             for operation, *arguments in (draw(rng, kind, wall_ms) for _ in range(rng.randrange(8))):
                 told.append(operation(working_copy, *arguments))
                 if operation in (hashes.hash_increment, sorted_sets.score_increment) and rng.random() < 0.3:
-                    values = (versions.fields if kind == "hash" else versions.scores)(working_copy.record, wall_ms)
+                    values = (reading.fields if kind == "hash" else reading.scores)(working_copy.record, wall_ms)
                     assert told[-1] == values[arguments[-2]]
             told.append(shown(kind, state := working_copy.record, wall_ms))
         return told

@@ -5,7 +5,7 @@ from sim.small_trees import small_trees
 from tests.core.changes import BUCKET, Stopped
 from tests.core.data.random_changes import LIMIT
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import expiries, reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.data.merging.remainder import DeadState
@@ -16,11 +16,11 @@ from ringwise.core.operations import expiry, hashes, lists, sets, sorted_sets
 from ringwise.core.operations.working_copy import WorkingCopy
 
 KINDS = {
-    "set": (lambda working_copy, name: sets.set_add(working_copy, LIMIT, name), versions.members),
-    "hash": (lambda working_copy, name: hashes.hash_set(working_copy, LIMIT, name, b"v"), versions.fields),
+    "set": (lambda working_copy, name: sets.set_add(working_copy, LIMIT, name), reading.members),
+    "hash": (lambda working_copy, name: hashes.hash_set(working_copy, LIMIT, name, b"v"), reading.fields),
     "board": (
         lambda working_copy, name: sorted_sets.score_increment(working_copy, LIMIT, 0, name, score_bytes(1)),
-        versions.scores,
+        reading.scores,
     ),
     "list": (lambda working_copy, name: lists.list_push(working_copy, LIMIT, False, True, name), or_list.elements),
 }
@@ -40,7 +40,7 @@ class Key:
 
     def shown(self, state, wall_ms=500):
         members = sorted(self._read(state, wall_ms))
-        assert bool(members) == (lifetime(state).ends_ms > wall_ms) != versions.is_dead(state, wall_ms)
+        assert bool(members) == (lifetime(state).ends_ms > wall_ms) != reading.is_dead(state, wall_ms)
         return b"".join(members)
 
 
@@ -57,7 +57,7 @@ def test_a_later_persist_keeps_the_members_before_and_after_the_expiry_has_passe
     assert key.shown(merged) == b"a" and lifetime(merged).due_ms == NEVER
     assert key.shown(key.after(merged, 0, {200: b"b"})) == b"ab"
     again = key.after(merged, 0, {200: 600})
-    assert (key.shown(again), key.shown(again, 600), len(versions.registers(again))) == (b"a", b"", 1)
+    assert (key.shown(again), key.shown(again, 600), len(expiries.expiry_versions(again))) == (b"a", b"", 1)
 
 
 def test_a_later_expire_wins_over_a_persist(key):

@@ -7,9 +7,9 @@ from tests.core.consensus.registers import fast_ballot_of
 
 from ringwise.core.data.ballots import NO_BALLOT, ballot_of, node_in, stamp_of
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
-from ringwise.core.data.merging import linearizable, logged, versions
+from ringwise.core.data.merging import agreed, linearizable, logged, versions
 from ringwise.core.data.merging import register as registers
-from ringwise.core.data.merging.copies import is_refused, recovered, states_set_aside
+from ringwise.core.data.merging.copies import copy_merge, is_refused, recovered, states_set_aside
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.register import Register, is_register, ordinary_state
 from ringwise.core.data.merging.validation import check_record
@@ -25,7 +25,7 @@ FAST = fast_ballot_of(1, PROPOSER)
 OLD = DotSource(b"node01", b"inc1").put(b"", b"old", 1)
 NEW = DotSource(b"node02", b"inc1").put(OLD, b"new", 2)
 RIVAL = DotSource(b"node03", b"inc1").put(b"", b"rival", 3)
-MARKED = versions.with_linearizable_flag(NEW)
+MARKED = agreed.with_linearizable_flag(NEW)
 
 
 def register(promised, accepted, state, base=b""):
@@ -105,7 +105,7 @@ def test_a_large_state_gets_an_index_unless_it_hides_an_ordinary_one():
 )
 def test_a_repair_keeps_promises_and_a_copy_takes_the_latest_state(local, other, repaired, copied):
     assert versions.merge(local, other) == repaired
-    assert versions.copy_merge(local, other) == copied
+    assert copy_merge(local, other) == copied
     assert is_refused(other, repaired) == (state_of(repaired) != state_of(copied))
 
 

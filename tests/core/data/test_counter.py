@@ -13,7 +13,7 @@ from tests.core.changes import without_origins
 from tests.core.data.replicas import NOW_MS, meet, merge_keeps_its_laws, replicas
 
 from ringwise.core.data import record
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import contexts, increments, reading, versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import alarms
 from ringwise.core.data.types import counter as counters
@@ -189,7 +189,7 @@ def test_increments_at_once_after_the_expiry_all_count() -> None:
     meet(a, b, c)
     assert {node.value(late_ms) for node in (a, b, c)} == {b"2"}
     assert len(record.unpack(a.state).siblings) == 2  # what had expired is gone
-    live = versions.visible_version(a.state, late_ms)
+    live = reading.visible_version(a.state, late_ms)
     assert live is not None and live.expiry_ms == 0
 
 
@@ -229,7 +229,7 @@ def test_a_counter_that_was_never_set_expires_and_begins_again() -> None:
     b.incr(1, late_ms)
     meet(a, b)
     assert a.value(late_ms) == b"2"
-    live = versions.visible_version(a.state, late_ms)
+    live = reading.visible_version(a.state, late_ms)
     assert live is not None and live.expiry_ms == late_ms + 10
 
 
@@ -243,21 +243,21 @@ def test_an_expiry_does_not_bring_an_older_value_back() -> None:
         b.expire(NOW_MS + 10)
     meet(a, b)
     assert a.value() == b.value() == b"new"
-    assert [each.value for each in versions.siblings(a.state, NOW_MS)] == [b"new"]
+    assert [each.value for each in reading.siblings(a.state, NOW_MS)] == [b"new"]
 
 
 def test_a_set_after_an_expiry_has_none() -> None:
     a, _, _ = replicas()
     a.set(b"1", expiry_ms=NOW_MS + 10)
     a.expire(NOW_MS + 20)
-    live = versions.visible_version(a.state, NOW_MS)
+    live = reading.visible_version(a.state, NOW_MS)
     assert live is not None and live.expiry_ms == NOW_MS + 20
     a.expire(0)
-    live = versions.visible_version(a.state, NOW_MS)
+    live = reading.visible_version(a.state, NOW_MS)
     assert live is not None and live.expiry_ms == 0
     a.expire(NOW_MS + 30)
     a.set(b"2")
-    live = versions.visible_version(a.state, NOW_MS)
+    live = reading.visible_version(a.state, NOW_MS)
     assert live is not None and (live.value, live.expiry_ms) == (b"2", 0)
 
 
@@ -270,9 +270,9 @@ def test_a_value_issued_again_takes_along_what_was_added_to_it() -> None:
     context = versions.context_of(a.state)
     a.incr(2)
     a.expire(NOW_MS + 10)
-    version, taken_in = versions.with_contributions(first, a.state)
+    version, taken_in = increments.with_contributions(first, a.state)
     assert (version.value, version.expiry_ms) == (b"7", NOW_MS + 10)
-    write = Write(version.value, expiry_ms=version.expiry_ms, context=versions.context_with_versions(context, taken_in))
+    write = Write(version.value, expiry_ms=version.expiry_ms, context=contexts.context_with_versions(context, taken_in))
     a.state = a.dots.write(a.state, write, a.next_stamp())
     assert [each.value for each in record.unpack(a.state).siblings] == [b"7"]
     a.incr()
@@ -493,5 +493,5 @@ def test_what_is_shown_of_a_counter_is_one_version() -> None:
     a.incr()
     b.incr()
     meet(a, b)
-    assert [each.value for each in versions.siblings(a.state, NOW_MS)] == [b"3"]
+    assert [each.value for each in reading.siblings(a.state, NOW_MS)] == [b"3"]
     assert VisibleValue(record.unpack(a.state).siblings, NOW_MS).number == 3

@@ -11,7 +11,7 @@ from tests.core.forms import ALWAYS, NEVER, opening
 
 from ringwise.core.data import record as records
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, index_state
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, removals
 from ringwise.core.data.merging.field_times import revives_field
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.merging.validation import check_record
@@ -47,7 +47,7 @@ def change(node, wall_ms, operation, *arguments):
 
 
 def shown(record, wall_ms):
-    fields = versions.fields_in(HASH, record, wall_ms)
+    fields = reading.fields_in(HASH, record, wall_ms)
     found = {name: (int(value), fields.of(name).expiry_ms) for name, value in fields.values().items()}
     assert (fields.count, fields.exists(), sorted(fields)) == (len(found), bool(found), sorted(found))
     return found
@@ -113,9 +113,9 @@ def check(state, times_ms):
         assert views == [shown(whole, ms) for ms in times_ms]
         assert lifetime(whole).ends_ms == life.ends_ms
         for ms in times_ms:
-            assert versions.visible_version(whole, ms) is None or ms < life.ends_ms
-            assert ms >= life.due_ms or not (versions.is_dead(whole, ms) or versions.removed_members(whole, ms))
-        assert not life.ends_ms or versions.visible_version(whole, life.ends_ms - 1) is not None
+            assert reading.visible_version(whole, ms) is None or ms < life.ends_ms
+            assert ms >= life.due_ms or not (reading.is_dead(whole, ms) or removals.removed_members(whole, ms))
+        assert not life.ends_ms or reading.visible_version(whole, life.ends_ms - 1) is not None
         check_record(whole)
 
 

@@ -12,7 +12,7 @@ from tests.core.changes import AddElements, AddMembers, Change, Increment
 from tests.core.data.replicas import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
 
 from ringwise.core.data import record
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.types import hyperloglog
 from ringwise.core.data.types.collection_json import ESTIMATE_TYPE
 from ringwise.core.data.types.hyperloglog import EMPTY, covers, from_redis, of_elements, union
@@ -25,7 +25,7 @@ def add(node: Replica, *elements: bytes, wall_ms: int = NOW_MS) -> None:
 
 
 def found(node: Replica, wall_ms: int = NOW_MS) -> bytes:
-    value = versions.hyperloglog_value(node.state, wall_ms)
+    value = reading.hyperloglog_value(node.state, wall_ms)
     return EMPTY if value is None else value
 
 
@@ -199,7 +199,7 @@ def test_two_writes_at_once_both_count_and_the_next_write_holds_both() -> None:
 def test_what_changes_no_register_writes_nothing() -> None:
     a, _, _ = replicas()
     add(a)
-    assert found(a) == EMPTY and versions.visible_version(a.state, NOW_MS) is not None
+    assert found(a) == EMPTY and reading.visible_version(a.state, NOW_MS) is not None
     add(a, b"x", b"y")
     before = a.state
     add(a, b"y")
@@ -215,7 +215,7 @@ def test_a_deletion_covers_what_it_has_seen_and_an_addition_at_the_same_time_sur
     meet(a, b)
     assert found(a) == of_elements([b"y"])
     a.set(b"", tombstone=True)
-    assert versions.visible_version(a.state, NOW_MS) is None
+    assert reading.visible_version(a.state, NOW_MS) is None
     before = versions.max_stamp(a.state)
     add(a, b"z")
     assert found(a) == of_elements([b"z"]) and versions.max_stamp(a.state) > before
@@ -226,7 +226,7 @@ def test_it_is_shown_as_the_string_of_redis_and_refuses_to_be_changed_as_one() -
     add(a, b"x")
     shown = a.value()
     assert shown is not None and shown.startswith(b"HYLL\0") and len(shown) == 16 + 12_288
-    (only,) = versions.siblings(a.state, NOW_MS)
+    (only,) = reading.siblings(a.state, NOW_MS)
     assert (only.content_type, only.value) == (ESTIMATE_TYPE, shown)
     changes: dict[str, tuple[bytes | int, ...]] = {"append": (b"x", 100_000), "set_range": (0, b"x", 100_000)}
     for operation, arguments in changes.items():
@@ -248,15 +248,15 @@ def test_it_expires_and_begins_again() -> None:
     a.expire(NOW_MS + 10)
     b.merge(a.state)
     add(a, b"older")
-    live = versions.visible_version(a.state, NOW_MS)
+    live = reading.visible_version(a.state, NOW_MS)
     assert live is not None and live.expiry_ms == NOW_MS + 10, "an addition leaves the expiry"
     late_ms = NOW_MS + 10
-    assert versions.visible_version(a.state, late_ms) is None and found(a, late_ms) == EMPTY
+    assert reading.visible_version(a.state, late_ms) is None and found(a, late_ms) == EMPTY
     a.stamp = b.stamp = late_ms << 16
     add(a, b"new", wall_ms=late_ms)
     add(b, b"other", wall_ms=late_ms)
     assert len(record.unpack(a.state).siblings) == 1, "what is hidden is covered"
     meet(a, b)
     assert found(a, late_ms) == of_elements([b"new", b"other"])
-    live = versions.visible_version(a.state, late_ms)
+    live = reading.visible_version(a.state, late_ms)
     assert live is not None and live.expiry_ms == 0

@@ -35,7 +35,7 @@ from ringwise.core.data.collections.collection_excerpts import with_confirmation
 from ringwise.core.data.collections.collection_supplement import supplement
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.pages import Leaf
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, shadowing, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.types import counter as counters
 from ringwise.core.data.types import or_map as maps
@@ -155,11 +155,11 @@ def everything(state: bytes, wall_ms: int) -> list[object]:
     """What anybody can ask of a record."""
     if deltas.is_delta(state):
         state = deltas.as_partial_state(state)
-    live = outcome(lambda: versions.visible_version(state, wall_ms))
+    live = outcome(lambda: reading.visible_version(state, wall_ms))
     shown = live if not isinstance(live, record.Sibling) else (live.content_type, live.expiry_ms)
     members, fields, scores = (
         outcome(lambda of=of: of(state, wall_ms))  # type: ignore[misc]
-        for of in (versions.members, versions.fields, versions.scores)
+        for of in (reading.members, reading.fields, reading.scores)
     )
     ranges = [
         Range(RANK, b"0", b"1"),
@@ -181,8 +181,8 @@ def everything(state: bytes, wall_ms: int) -> list[object]:
         else scores,
         versions.max_stamp(state),
         versions.context_of(state) if state else None,
-        versions.is_dead(state, wall_ms),
-        outcome(lambda: versions.hyperloglog_value(state, wall_ms)),
+        reading.is_dead(state, wall_ms),
+        outcome(lambda: reading.hyperloglog_value(state, wall_ms)),
         versions.newest(state),
         versions.is_partial(state),
         record.encode(record.decode(record.encoded(state))) == plain(state),
@@ -225,7 +225,7 @@ def test_rows_are_what_bytes_are(history: list[tuple[str, int, int, int]]) -> No
                 receive(at, record.encoded(as_rows[other].state))
             case "read":
                 with opening(ALWAYS):
-                    told = versions.reply_for(as_rows[other].state, collection_sync.question(base))
+                    told = collection_sync.answer(as_rows[other].state, collection_sync.question(base))
                 if told is not None:
                     receive(at, told)
                 with opening(NEVER):
@@ -244,7 +244,7 @@ def test_rows_are_what_bytes_are(history: list[tuple[str, int, int, int]]) -> No
                 earlier = [node.state for node in as_rows]
             case "ask":
                 with opening(ALWAYS):
-                    told = versions.reply_for(as_rows[other].state, collection_sync.question(base, names(number)))
+                    told = collection_sync.answer(as_rows[other].state, collection_sync.question(base, names(number)))
                     if told is not None and collection_excerpts.is_excerpt(told):
                         told = collection_excerpts.delta_from_excerpt(base, told)
                 if told:
@@ -308,7 +308,7 @@ def test_a_delta_on_what_it_was_made_from_gives_that_very_state() -> None:
     assert deltas.is_delta(wire)
     for held in (before, record.encoded(before)):
         assert record.encoded(versions.merge(held, wire)) == record.encoded(node.state)
-    assert len(versions.members(node.state, NOW_MS) or ()) == 999
+    assert len(reading.members(node.state, NOW_MS) or ()) == 999
 
 
 def test_a_gap_is_seen_as_one() -> None:
@@ -320,7 +320,7 @@ def test_a_gap_is_seen_as_one() -> None:
     change(node, AddMembers((b"second",), MEGABYTE))
     second = collection_sync.as_sent(between[:8], node.state)[1]
     behind = versions.merge(start, second)
-    there = versions.members(behind, NOW_MS)
+    there = reading.members(behind, NOW_MS)
     assert there is not None
     assert b"second" in there and b"first" not in there
     assert versions.context_of(behind).cloud
@@ -345,7 +345,7 @@ def test_a_total_is_not_counted_twice_where_the_one_between_is_missing(adds: Add
     other.merge(collection_sync.as_sent(between[:8], node.state)[1])
 
     def shown(state: bytes) -> int:
-        found = versions.fields(state, NOW_MS) if field else versions.scores(state, NOW_MS)
+        found = reading.fields(state, NOW_MS) if field else reading.scores(state, NOW_MS)
         assert found is not None
         return int(found[b"n"])
 
@@ -362,7 +362,7 @@ def test_who_holds_nothing_has_a_part_and_says_so() -> None:
     before = node.state
     change(node, AddMembers((b"one more",), MEGABYTE))
     part = versions.merge(b"", collection_sync.as_sent(before[:8], node.state)[1])
-    assert versions.is_partial(part) and versions.members(part, NOW_MS) == {b"one more": part and _only(part)}
+    assert versions.is_partial(part) and reading.members(part, NOW_MS) == {b"one more": part and _only(part)}
     assert not versions.is_partial(versions.merge(part, before)) and versions.merge(part, before) == node.state
 
 
@@ -377,14 +377,16 @@ def test_two_that_differ_by_what_is_under_way_send_only_that() -> None:
     change(b, AddMembers((b"from b",), MEGABYTE))
     change(a, AddMembers((b"from a",), MEGABYTE))
     change(a, AddMembers((b"from a, too",), MEGABYTE))
-    told = versions.reply_for(b.state, collection_sync.question(a.state))
+    told = collection_sync.answer(b.state, collection_sync.question(a.state))
     assert told is not None and deltas.is_delta(told) and len(told) < 200
     a.merge(told)
     assert versions.merge(a.state, told) is a.state
     b.merge(a.state)
     assert a.state == b.state
     change(a, AddMembers((b"once more",), MEGABYTE))
-    assert versions.reply_for(b.state, collection_sync.question(a.state)) is None, "b is behind, by a step that a knows"
+    assert collection_sync.answer(b.state, collection_sync.question(a.state)) is None, (
+        "b is behind, by a step that a knows"
+    )
 
 
 def test_what_is_remembered_is_bounded() -> None:
@@ -409,7 +411,7 @@ def test_a_write_that_changes_nothing_sends_what_it_found() -> None:
     base, wire = collection_sync.as_sent(before[:8], node.state)
     assert base == before[:8] + b"\1" and len(wire) < 200
     assert versions.merge(node.state, wire) is node.state
-    there = versions.members(versions.merge(b"", wire), NOW_MS)
+    there = reading.members(versions.merge(b"", wire), NOW_MS)
     assert there is not None and set(there) == {b"member-7", b"member-8"}
 
 
@@ -429,9 +431,7 @@ def test_what_is_found_there_is_sent_though_the_read_brought_news() -> None:
     a.merge(b.state)
     a.state = with_confirmation(a.state, [b"x"])
     assert sent_members(collection_sync.as_sent(held[:8], a.state)[1]) == {b"x", b"n"}
-    assert b"x" in (
-        versions.members(versions.merge(start, collection_sync.as_sent(held[:8], a.state)[1]), NOW_MS) or ()
-    )
+    assert b"x" in (reading.members(versions.merge(start, collection_sync.as_sent(held[:8], a.state)[1]), NOW_MS) or ())
 
 
 def test_of_members_some_of_which_are_new_all_are_sent() -> None:
@@ -464,7 +464,7 @@ def test_a_delta_beside_values_shadows_nothing_by_mistake() -> None:
     node.expire(NOW_MS + 1000)
     wire = collection_sync.as_sent(rows.as_indexed(before)[:8], node.state)[1]  # type: ignore[index]
     assert deltas.is_delta(wire) and versions.newest(wire) is None
-    assert versions.shadowing_stamp(versions.merge(before, wire), wire)
+    assert shadowing.shadowing_stamp(versions.merge(before, wire), wire)
 
 
 def test_what_was_deleted_once_is_no_dearer_for_ever() -> None:
@@ -533,7 +533,7 @@ def test_a_value_written_beside_is_kept() -> None:
     b.set(b"plain")
     a.merge(b.state)
     assert any(map(is_value, record.unpack(a.state).siblings))
-    assert len(versions.siblings(a.state, NOW_MS)) == 2
+    assert len(reading.siblings(a.state, NOW_MS)) == 2
 
 
 def test_thousands_of_writes_are_what_they_are_as_bytes() -> None:
@@ -552,9 +552,9 @@ def test_thousands_of_writes_are_what_they_are_as_bytes() -> None:
         with opening(NEVER):
             change(as_bytes, what)
         if each % 20 == 0:
-            found = versions.scores(as_rows.state, NOW_MS)
+            found = reading.scores(as_rows.state, NOW_MS)
             with opening(NEVER):
-                expected = versions.scores(as_bytes.state, NOW_MS)
+                expected = reading.scores(as_bytes.state, NOW_MS)
                 assert found is not None and expected is not None
                 assert list(ranked(found)) == list(ranked(expected))
             assert record.encoded(as_rows.state) == as_bytes.state

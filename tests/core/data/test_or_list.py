@@ -13,7 +13,7 @@ from tests.core.forms import both_forms as both_forms
 from ringwise.core.data.collections import deltas, tree
 from ringwise.core.data.collections.collection_sync import as_sent
 from ringwise.core.data.collections.rows import position_of
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.validation import check_record
 from ringwise.core.data.record import decode, encode, encoded, unpack
 from ringwise.core.data.types.or_list import elements
@@ -104,7 +104,7 @@ def test_deltas_in_any_order_give_what_the_merge_of_whole_states_gives(late, mon
         for _ in range(rng.choice([1, 1, 3])):  # as in a script
             run(node, *random_operation(rng, len(shown(node))))
         with opening(NEVER):
-            by_position = versions.fields_in(LIST, encode(unpack(node.state)), NOW_MS).values()
+            by_position = reading.fields_in(LIST, encode(unpack(node.state)), NOW_MS).values()
         assert shown(node) == [by_position[each] for each in sorted(by_position)]
         for other in nodes if node.state is not before else ():
             if other is not node:

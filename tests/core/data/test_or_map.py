@@ -31,7 +31,7 @@ from tests.core.data.replicas import NOW_MS, Replica, meet, merge_keeps_its_laws
 from tests.core.forms import both_forms as both_forms
 
 from ringwise.core.data import record
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.types import counter as counters
 from ringwise.core.data.types import or_map as maps
 from ringwise.core.data.types import or_set as sets
@@ -72,7 +72,7 @@ class Hash:
 
     @staticmethod
     def shown(node: Replica, wall_ms: int = NOW_MS) -> dict[bytes, int]:
-        fields = versions.fields(node.state, wall_ms)
+        fields = reading.fields(node.state, wall_ms)
         assert fields is not None
         return {name: int(value) for name, value in fields.items()}
 
@@ -99,7 +99,7 @@ class Sorted(Hash):
 
     @staticmethod
     def shown(node: Replica, wall_ms: int = NOW_MS) -> dict[bytes, int]:
-        scores = versions.scores(node.state, wall_ms)
+        scores = reading.scores(node.state, wall_ms)
         assert scores is not None
         return {name: int(score) for name, score in scores.items()}
 
@@ -329,12 +329,12 @@ def test_merge_is_commutative_associative_and_idempotent_whatever_types_meet(
             pass
     merge_keeps_its_laws(*(node.state for node in nodes))
     meet(*nodes)
-    shown = versions.visible_version(nodes[0].state, wall_ms)
-    told = [versions.fields(nodes[0].state, wall_ms), versions.scores(nodes[0].state, wall_ms)]
-    told.append(versions.members(nodes[0].state, wall_ms))  # type: ignore[arg-type]
+    shown = reading.visible_version(nodes[0].state, wall_ms)
+    told = [reading.fields(nodes[0].state, wall_ms), reading.scores(nodes[0].state, wall_ms)]
+    told.append(reading.members(nodes[0].state, wall_ms))  # type: ignore[arg-type]
     if shown is None:
         assert told == [{}, {}, {}], "no type has anything"
-    elif versions.is_plain(shown):
+    elif reading.is_plain(shown):
         assert told == [None, None, None]
     else:
         assert sum(each is not None for each in told) == 1 and any(told), "the type that is shown has something"
@@ -436,7 +436,7 @@ def test_a_plain_field_leaves_nothing_but_one_mark(kind: type[Hash]) -> None:
         kind.remove(a, b"%d" % number)
         assert versions.max_stamp(a.state) > before, "the greatest stamp does not fall"
     assert [each.content_type for each in record.unpack(a.state).siblings] == [sets.MEMBER_TOMBSTONE]
-    assert versions.visible_version(a.state, NOW_MS) is None
+    assert reading.visible_version(a.state, NOW_MS) is None
 
 
 @BOTH
@@ -445,14 +445,14 @@ def test_what_is_empty_is_dead_and_may_be_reaped(kind: type[Hash]) -> None:
     later_ms = 1000
     kind.put(a, b"f", 1)
     kind.add(a, b"g", 1)
-    assert not versions.is_dead(a.state, later_ms)
+    assert not reading.is_dead(a.state, later_ms)
     kind.remove(a, b"f")
     kind.remove(a, b"g")
-    assert a.state and versions.is_dead(a.state, later_ms)
+    assert a.state and reading.is_dead(a.state, later_ms)
     kind.add(a, b"g", 1)
-    assert not versions.is_dead(a.state, later_ms)
+    assert not reading.is_dead(a.state, later_ms)
     a.set(b"", tombstone=True)
-    assert versions.is_dead(a.state, later_ms)
+    assert reading.is_dead(a.state, later_ms)
 
 
 def test_a_set_keeps_what_a_mark_remembers() -> None:
@@ -478,17 +478,17 @@ def test_it_expires_and_begins_again(kind: type[Hash]) -> None:
     kind.add(a, b"g", 5)
     a.expire(NOW_MS + 10)
     meet(a, b, c)
-    live = versions.visible_version(a.state, NOW_MS)
+    live = reading.visible_version(a.state, NOW_MS)
     assert live is not None and live.expiry_ms == NOW_MS + 10
     late_ms = NOW_MS + 10
-    assert kind.shown(a, late_ms) == {} and versions.visible_version(a.state, late_ms) is None
+    assert kind.shown(a, late_ms) == {} and reading.visible_version(a.state, late_ms) is None
     a.stamp = b.stamp = c.stamp = late_ms << 16
     kind.add(a, b"g", 1, late_ms)
     kind.add(b, b"g", 1, late_ms)
     kind.put(c, b"h", 2, late_ms)
     meet(a, b, c)
     assert kind.shown(a, late_ms) == {b"g": 2, b"h": 2}
-    live = versions.visible_version(a.state, late_ms)
+    live = reading.visible_version(a.state, late_ms)
     assert live is not None and live.expiry_ms == 0
 
 
@@ -499,15 +499,15 @@ def test_what_becomes_empty_and_begins_again_has_no_expiry(kind: type[Hash]) -> 
     kind.put(a, b"g", 1)
     a.expire(NOW_MS + 10)
     kind.remove(a, b"f")
-    live = versions.visible_version(a.state, NOW_MS)
+    live = reading.visible_version(a.state, NOW_MS)
     assert live is not None and live.expiry_ms == NOW_MS + 10, "there is something left"
     b.merge(a.state)
     kind.remove(b, b"g")
     a.expire(NOW_MS + 20)  # has not seen that
     meet(a, b)
-    assert versions.visible_version(a.state, NOW_MS) is None
+    assert reading.visible_version(a.state, NOW_MS) is None
     kind.put(a, b"h", 1)
-    live = versions.visible_version(a.state, NOW_MS)
+    live = reading.visible_version(a.state, NOW_MS)
     assert live is not None and live.expiry_ms == 0
 
 
@@ -535,22 +535,22 @@ def test_types_written_at_once_are_all_kept_and_the_newest_is_shown() -> None:
     Sorted.put(c, b"\xff", 1)
     change(c, SetScores(((b"top", inf),), 0, MEGABYTE))
     meet(a, b, c)
-    live = versions.visible_version(a.state, NOW_MS)
+    live = reading.visible_version(a.state, NOW_MS)
     assert live is not None and live.content_type == SORTED.entry
-    assert versions.fields(a.state, NOW_MS) is None and versions.members(a.state, NOW_MS) is None
-    ranked, fields, plain = versions.siblings(a.state, NOW_MS)
+    assert reading.fields(a.state, NOW_MS) is None and reading.members(a.state, NOW_MS) is None
+    ranked, fields, plain = reading.siblings(a.state, NOW_MS)
     assert (ranked.content_type, fields.content_type, plain.value) == (SORTED_TYPE, HASH_TYPE, b"v")
     assert msgspec.json.decode(ranked.value) == [[{"base64": "/w=="}, 1], ["m", 2], ["top", "inf"]]
     assert msgspec.json.decode(fields.value) == [["f", "1"], [{"base64": "/w=="}, {"base64": "/g=="}]]
     Sorted.put(b, b"m", 3)
-    (only,) = versions.siblings(b.state, NOW_MS)
+    (only,) = reading.siblings(b.state, NOW_MS)
     assert only.content_type == SORTED_TYPE, "the next write covers what it has seen"
 
 
 def test_a_hash_is_told_as_an_object() -> None:
     a, _, _ = replicas()
     change(a, SetFields(((b"name", b"Ann"), (b"raw", b"\xff")), MEGABYTE))
-    (only,) = versions.siblings(a.state, NOW_MS)
+    (only,) = reading.siblings(a.state, NOW_MS)
     assert msgspec.json.decode(only.value) == {"name": "Ann", "raw": {"base64": "/w=="}}
 
 
@@ -606,7 +606,7 @@ def test_decimal_sums_are_exact_in_any_order(amounts: list[Decimal]) -> None:
         Random(1).shuffle(nodes)
         for node in nodes[1:]:
             nodes[0].merge(node.state)
-        fields = versions.fields(nodes[0].state, NOW_MS)
+        fields = reading.fields(nodes[0].state, NOW_MS)
         assert fields is not None
         shown.add(fields[b"f"])
     assert shown == {counters.text_of(sum(amounts, start=Decimal(0)))}
@@ -662,11 +662,11 @@ def test_conditions_are_judged_by_all_that_is_known(
     change(a, SetScores(((b"m", 5.0),), 0, MEGABYTE))
     change(a, SetScores(((b"m", score), (b"n", score)), conditions, MEGABYTE))
     expected = {b"m": there} if absent is None else {b"m": there, b"n": absent}
-    assert versions.scores(a.state, NOW_MS) == expected
+    assert reading.scores(a.state, NOW_MS) == expected
     change(b, SetScores(((b"m", 5.0),), 0, MEGABYTE))
     for member in (b"m", b"n"):
         change(b, AddToScore(member, score - 5.0 * (member == b"m"), conditions, MEGABYTE))
-    assert versions.scores(b.state, NOW_MS) == expected
+    assert reading.scores(b.state, NOW_MS) == expected
 
 
 # -- whole collections
@@ -690,11 +690,11 @@ def test_a_copy_is_the_same_again_with_an_expiry_of_its_own(kind: bytes) -> None
     b.set(b"something else")
     b.stamp = (NOW_MS << 16) - 100
     change(b, Copy(a.state, NOW_MS, MEGABYTE, expiry_ms=NOW_MS + 10))
-    (one,), (other,) = versions.siblings(a.state, NOW_MS), versions.siblings(b.state, NOW_MS)
+    (one,), (other,) = reading.siblings(a.state, NOW_MS), reading.siblings(b.state, NOW_MS)
     assert (one.content_type, one.value) == (other.content_type, other.value)
-    live = versions.visible_version(b.state, NOW_MS)
+    live = reading.visible_version(b.state, NOW_MS)
     assert live is not None and (live.content_type, live.expiry_ms) == (ENTRIES[kind], NOW_MS + 10)
-    assert versions.visible_version(b.state, NOW_MS + 10) is None
+    assert reading.visible_version(b.state, NOW_MS + 10) is None
 
 
 def test_nothing_stored_deletes() -> None:
@@ -703,4 +703,4 @@ def test_nothing_stored_deletes() -> None:
     assert versions.newest(a.state).tombstone, "as a DEL that finds nothing"
     Sorted.put(a, b"m", 1)
     change(a, StoreAll(SORTED.entry, (), MEGABYTE))
-    assert versions.visible_version(a.state, NOW_MS) is None and a.state
+    assert reading.visible_version(a.state, NOW_MS) is None and a.state

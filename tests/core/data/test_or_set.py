@@ -11,7 +11,7 @@ from tests.core.data.replicas import NOW_MS, Replica, meet, merge_keeps_its_laws
 from tests.core.forms import both_forms as both_forms
 
 from ringwise.core.data import record
-from ringwise.core.data.merging import dots, versions
+from ringwise.core.data.merging import dots, reading, versions
 from ringwise.core.data.types.collection_json import SET_TYPE
 from ringwise.core.errors import CollectionTooLarge, WrongType
 from ringwise.core.operations.table import OPERATIONS
@@ -29,7 +29,7 @@ def remove(node: Replica, *members: bytes, wall_ms: int = NOW_MS) -> None:
 
 
 def members(node: Replica, wall_ms: int = NOW_MS) -> set[bytes] | None:
-    found = versions.members(node.state, wall_ms)
+    found = reading.members(node.state, wall_ms)
     return None if found is None else set(found)
 
 
@@ -165,7 +165,7 @@ def test_the_greatest_stamp_does_not_fall_with_the_newest_member() -> None:
     before = versions.max_stamp(a.state)
     remove(a, b"m")
     assert versions.max_stamp(a.state) > before
-    assert members(a) == set() and versions.visible_version(a.state, NOW_MS) is None
+    assert members(a) == set() and reading.visible_version(a.state, NOW_MS) is None
     for _ in range(20):
         add(a, b"m")
         remove(a, b"m")
@@ -182,7 +182,7 @@ def test_a_set_and_a_value_written_at_once_are_both_kept_and_the_newer_is_shown(
     with pytest.raises(WrongType):
         a.value()
     assert members(a) == {b"m", b"\xff"}
-    newest, older = versions.siblings(a.state, NOW_MS)
+    newest, older = reading.siblings(a.state, NOW_MS)
     assert newest.content_type == SET_TYPE and older.value == b"v"
     assert msgspec.json.decode(newest.value) == ["m", {"base64": "/w=="}]
     a.set(b"w")
@@ -214,16 +214,16 @@ def test_a_set_expires_and_begins_again() -> None:
     add(a, b"old")
     a.expire(NOW_MS + 10)
     b.merge(a.state)
-    live = versions.visible_version(a.state, NOW_MS)
+    live = reading.visible_version(a.state, NOW_MS)
     assert live is not None and live.expiry_ms == NOW_MS + 10
     late_ms = NOW_MS + 10
-    assert members(a, late_ms) == set() and versions.visible_version(a.state, late_ms) is None
+    assert members(a, late_ms) == set() and reading.visible_version(a.state, late_ms) is None
     a.stamp = b.stamp = late_ms << 16
     add(a, b"new", wall_ms=late_ms)
     add(b, b"other", wall_ms=late_ms)
     meet(a, b)
     assert members(a, late_ms) == {b"new", b"other"}
-    live = versions.visible_version(a.state, late_ms)
+    live = reading.visible_version(a.state, late_ms)
     assert live is not None and live.expiry_ms == 0
 
 
@@ -236,7 +236,7 @@ def test_a_set_that_becomes_empty_and_begins_again_has_no_expiry() -> None:
     b.expire(NOW_MS + 20)  # has not seen that
     meet(a, b)
     add(a, b"n")
-    live = versions.visible_version(a.state, NOW_MS)
+    live = reading.visible_version(a.state, NOW_MS)
     assert live is not None and live.expiry_ms == 0
 
 

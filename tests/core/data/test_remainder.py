@@ -9,7 +9,7 @@ from tests.core.changes import BUCKET, Stopped
 from tests.core.data.random_changes import KINDS, LIMIT, draw
 
 from ringwise.core.data import record as records
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.merging.remainder import DeadState
@@ -50,8 +50,8 @@ def change(rng, kind, wall_ms):
 
 
 def shown(state):
-    visible = versions.visible_version(state, END_MS)
-    return visible and visible.content_type, [(each.value, each.expiry_ms) for each in versions.siblings(state, END_MS)]
+    visible = reading.visible_version(state, END_MS)
+    return visible and visible.content_type, [(each.value, each.expiry_ms) for each in reading.siblings(state, END_MS)]
 
 
 @pytest.mark.parametrize("indexed_bytes", [20, 4096])
@@ -69,12 +69,12 @@ def test_a_remainder_shows_the_same_beside_concurrent_writes(kind, indexed_bytes
                     expires = rng.random() < (0.05 if kind == "fields" else 0.3)
                     step = (expiry.expire, wall_ms + 450) if expires else change(rng, kind, wall_ms)
                     whole = after(whole, rng.choice((first, second)), wall_ms, *step)
-            if not (versions.is_dead(whole, DEAD_MS) and (dead := DeadState.of(whole, DEAD_MS)).has_remainder(DEAD_MS)):
+            if not (reading.is_dead(whole, DEAD_MS) and (dead := DeadState.of(whole, DEAD_MS)).has_remainder(DEAD_MS)):
                 continue
             remainder = dead.remainder(first)
             records.decode(remainder)
             assert versions.merge(whole, remainder) == remainder == versions.merge(remainder, whole), seed
-            assert not lifetime(remainder).ends_ms and versions.is_dead(remainder, DEAD_MS), seed
+            assert not lifetime(remainder).ends_ms and reading.is_dead(remainder, DEAD_MS), seed
             assert not DeadState.of(remainder, DEAD_MS).has_remainder(DEAD_MS)
             assert versions.max_stamp(remainder) >= versions.max_stamp(whole)
             racing = after(whole, second, DEAD_MS, *change(rng, kind, DEAD_MS))
@@ -100,7 +100,7 @@ def test_an_extension_keeps_its_own_value_if_both_sides_have_created_the_key(cre
     hidden = after(after(b"", absent, 1_000, *creation), absent, 1_100, expiry.expire, 9_000)
     whole = after(after(b"", survivor, 1_200, *rival), survivor, 1_300, expiry.expire, 2_000)
     remainder = DeadState.of(whole, DEAD_MS).remainder(survivor)
-    assert versions.value_of(versions.merge(remainder, hidden), 3_000) is None
+    assert reading.value_of(versions.merge(remainder, hidden), 3_000) is None
     merged = versions.merge(remainder, after(hidden, absent, 1_400, expiry.expire, expiry_ms))
     assert shown(merged) == ("", [(b"5", expiry_ms)]) and lifetime(merged).ends_ms > END_MS
     assert shown(after(merged, survivor, DEAD_MS, counters.increment, b"1")) == ("", [(b"6", expiry_ms)])
@@ -113,4 +113,4 @@ def test_a_hash_that_ends_with_its_last_field_keeps_only_names_and_expiries(size
     whole = after(b"", survivor, 1_000, field_expiry.fields_set, LIMIT, 2_000, [b"f", bytes(size)])
     remainder = DeadState.of(whole, DEAD_MS).remainder(survivor)
     assert len(remainder) < 140 and lifetime(remainder).due_ms < DEAD_MS
-    assert versions.is_dead(versions.merge(remainder, older), DEAD_MS)
+    assert reading.is_dead(versions.merge(remainder, older), DEAD_MS)

@@ -15,7 +15,15 @@ from tests.core.data.plain_dots import INCARNATION, NEVER, NODE, compact, dots_o
 from xxhash import xxh32_digest
 
 from ringwise.core.data.causal_context import TOKEN_BYTES_MAX, Context, DotSet
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import increments, reading, versions
+from ringwise.core.data.merging.contexts import (
+    context_of_version,
+    context_with_record,
+    context_with_version,
+    context_with_versions,
+    is_overtaken,
+    unseen_dots,
+)
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.merging.versions import Write
@@ -60,7 +68,7 @@ def test_put_gives_what_a_general_write_gives(old: bytes, value: bytes, stamp: i
     new = hot.put(old, value, stamp)
     assert new == general.write(old, Write(value), stamp)
     assert hot.next_epoch == general.next_epoch
-    assert versions.value_of(new, NOW_MS) == value
+    assert reading.value_of(new, NOW_MS) == value
     assert versions.max_stamp(new) >= max(stamp, versions.max_stamp(old) + 1 if old else 0)
     assert new == encode(decode(new))
     assert versions.merge(old, new) == versions.merge(new, old) == new
@@ -118,8 +126,8 @@ def test_put_with_an_expiry_gives_what_a_general_write_gives(seed):
             expected = general.write_each(record, [("", b"new")], None, stamp, 0, expiry_ms)
             record = hot.put(record, b"new", stamp, expiry_ms)
             assert record == expected == encode(decode(record))
-        shown = versions.visible_version(record, NOW_MS)
-        assert versions.value_of(record, NOW_MS) == (shown and shown.value)
+        shown = reading.visible_version(record, NOW_MS)
+        assert reading.value_of(record, NOW_MS) == (shown and shown.value)
 
 
 @pytest.mark.parametrize("others", [{}, {b"another node, id": 1}])
@@ -172,7 +180,7 @@ def test_versions_that_come_to_others_are_put_in_order(count: int, others: bytes
     after = DotSource(NODE, INCARNATION).write_each(held, [("", b"%d" % n) for n in range(count)], Context(), 5)
     assert len(decode(after).siblings) == 2 + count
     one = Sibling(b"\1" * 16, 1, 9, 0, 0, "", False, b"")
-    assert one in decode(versions.with_session_version(held, one, Context())).siblings
+    assert one in decode(increments.with_session_version(held, one, Context())).siblings
 
 
 def test_a_retired_actor_says_nothing_of_later_ones() -> None:
@@ -191,8 +199,8 @@ def test_the_256th_actor_makes_a_record_general_and_nothing_is_lost() -> None:
     after = source.put(old, b"new", 8)
     assert old[FORM_AT] == PLAIN != after[FORM_AT]
     assert len(decode(after).vector) == 256
-    assert versions.value_of(after, NOW_MS) == b"new"
-    assert versions.value_of(source.put(after, b"newer", 9), NOW_MS) == b"newer"
+    assert reading.value_of(after, NOW_MS) == b"new"
+    assert reading.value_of(source.put(after, b"newer", 9), NOW_MS) == b"newer"
     assert versions.covers(after, old)
 
 
@@ -243,11 +251,11 @@ def test_contexts_are_what_sets_of_dots_say(record: bytes, other: bytes) -> None
     found = decode(record).siblings
     for one in found:
         own = (one.actor, one.counter)
-        without = versions.context_of_version(record, one)
+        without = context_of_version(record, one)
         beside = {(each.actor, each.counter) for each in found} - {own}
         assert (without.vector, without.cloud) == compact(seen - beside)
         before = {(one.actor, n) for n in range(1, one.counter + 1)} - beside
-        further = versions.context_with_version(context, one, record)
+        further = context_with_version(context, one, record)
         assert (further.vector, further.cloud) == compact(dots_of(context) | before)
         assert further.stamp == max(context.stamp, one.stamp)
         assert versions.version_at(record, *own) == one
@@ -255,10 +263,10 @@ def test_contexts_are_what_sets_of_dots_say(record: bytes, other: bytes) -> None
     few.add(sorted(seen))
     assert few.lists() == compact(dots_of(context) | seen)
     assert all(few.has(*dot) for dot in seen) and not few.has(b"A" * 16, 5)
-    both = versions.context_with_record(context, record)
+    both = context_with_record(context, record)
     assert (both.vector, both.cloud) == compact(dots_of(context) | seen)
     assert both.stamp == max(context.stamp, versions.max_stamp(record))
-    more = versions.context_with_versions(context, found)
+    more = context_with_versions(context, found)
     assert (more.vector, more.cloud) == compact(dots_of(context) | {(one.actor, one.counter) for one in found})
     assert more.stamp == max([context.stamp, *(one.stamp for one in found)])
 
@@ -271,7 +279,7 @@ def test_what_lives_beside_a_version_is_all_that_its_context_leaves_out() -> Non
         record = encode(Record(*compact(seen), alive))
         for one in alive:
             beside = {(each.actor, each.counter) for each in alive if each is not one}
-            without = versions.context_of_version(record, one)
+            without = context_of_version(record, one)
             assert (without.vector, without.cloud) == compact(seen - beside)
 
 
@@ -283,9 +291,9 @@ def test_small_contexts_match_sets_of_dots() -> None:
     for seen, told in product(sets, sets):
         alive = [Sibling(*dot, dot[1], 0, 0, "", False, b"") for dot in sorted(seen)]
         record, context = encode(Record(*compact(seen), alive)), Context(*compact(told), 2)
-        assert versions.unseen_dots(context, record) == len(seen - told)
-        assert versions.is_overtaken(context, record) == bool(seen - told if record else told)
-        added = decode(versions.with_session_version(record, session, context))
+        assert unseen_dots(context, record) == len(seen - told)
+        assert is_overtaken(context, record) == bool(seen - told if record else told)
+        added = decode(increments.with_session_version(record, session, context))
         assert expand(added) == seen | told | {(session.actor, 1)}
         assert added.siblings == [*(one for one in alive if (one.actor, one.counter) not in told), session]
         few = DotSet(context)
@@ -300,7 +308,7 @@ def test_small_contexts_match_sets_of_dots() -> None:
         assert {dot for dot in dots if few.has(*dot)} == seen | told
         for one in alive:
             past = {(one.actor, n + 1) for n in range(one.counter)} - (seen - {(one.actor, one.counter)})
-            further = versions.context_with_version(context, one, record)
+            further = context_with_version(context, one, record)
             assert (further.vector, further.cloud) == compact(told | past)
 
 
@@ -330,7 +338,7 @@ def test_two_contents_of_one_dot_are_both_kept_and_raise_an_alarm() -> None:
     assert merged == versions.merge(b, a)
     assert [one.value for one in decode(merged).siblings] == [b"one", b"two"]
     assert alarms["dot_collision"] == before + 2
-    assert versions.value_of(merged, NOW_MS) == b"two", "a tie is settled the same way everywhere"
+    assert reading.value_of(merged, NOW_MS) == b"two", "a tie is settled the same way everywhere"
 
 
 def test_v9_two_contents_of_a_session_dot_are_both_kept_without_an_alarm() -> None:
@@ -369,18 +377,18 @@ def test_a_put_replaces_exactly_what_its_context_has_seen() -> None:
     first = a.put(b"", b"one", 1)
     seen_first = versions.context_of(first)
     overwritten = a.write(first, Write(b"two", context=seen_first), 2)
-    assert [one.value for one in versions.siblings(overwritten, NOW_MS)] == [b"two"]
+    assert [one.value for one in reading.siblings(overwritten, NOW_MS)] == [b"two"]
     concurrent = b.write(overwritten, Write(b"other", context=seen_first), 3)
-    assert [one.value for one in versions.siblings(concurrent, NOW_MS)] == [b"other", b"two"]
+    assert [one.value for one in reading.siblings(concurrent, NOW_MS)] == [b"other", b"two"]
     settled = a.write(concurrent, Write(b"settled", context=versions.context_of(concurrent)), 4)
-    assert [one.value for one in versions.siblings(settled, NOW_MS)] == [b"settled"]
+    assert [one.value for one in reading.siblings(settled, NOW_MS)] == [b"settled"]
     assert settled[FORM_AT] == PLAIN
 
 
 def test_a_put_that_has_seen_nothing_replaces_nothing() -> None:
     source = DotSource(NODE, INCARNATION)
     record = source.write(source.put(b"", b"one", 1), Write(b"two", context=Context()), 2)
-    assert [one.value for one in versions.siblings(record, NOW_MS)] == [b"two", b"one"]
+    assert [one.value for one in reading.siblings(record, NOW_MS)] == [b"two", b"one"]
 
 
 def test_a_version_is_stamped_above_all_its_context_covers() -> None:
@@ -451,8 +459,8 @@ def held(*found: Sibling) -> bytes:
 )
 def test_get_answers_with_the_newest_or_nothing(record: bytes, value: bytes | None) -> None:
     """V6: an older sibling never shows up because the newer one was deleted or expired."""
-    assert versions.value_of(record, NOW_MS) == value
-    live = versions.visible_version(record, NOW_MS)
+    assert reading.value_of(record, NOW_MS) == value
+    live = reading.visible_version(record, NOW_MS)
     assert (live.value if live else None) == value
 
 
@@ -461,7 +469,7 @@ def test_siblings_equal_in_what_the_client_sees_are_shown_once() -> None:
     twins = [Sibling(actor * 16, 1, stamp, NEVER, 0, "", False, b"same") for actor, stamp in ((b"A", 3), (b"B", 4))]
     other = Sibling(b"C" * 16, 1, 1, NEVER, 7, "", False, b"same")
     gone = [sibling(8, actor=b"D", dead=True), sibling(9, actor=b"E", expiry_ms=NOW_MS)]
-    assert versions.siblings(held(*twins, other, *gone), NOW_MS) == [twins[1], other]
+    assert reading.siblings(held(*twins, other, *gone), NOW_MS) == [twins[1], other]
 
 
 # --- contexts in a client's hand

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from ringwise.core.data import causal_context as context
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Record, Sibling, alarms, decode
@@ -139,7 +139,7 @@ class History:
         assert {number for dot, number in self.dots.items() if covered.has(*dot)} == at.seen
         assert versions.max_stamp(at.record) == max([self.stamps[number] for number in at.seen], default=0)
         shown = [one for one in state.siblings if not one.tombstone]
-        assert versions.siblings(at.record, WALL_MS) == sorted(shown, key=newest_first)
+        assert reading.siblings(at.record, WALL_MS) == sorted(shown, key=newest_first)
         assert alarms["dot_collision"] == self.alarms
 
     def end(self) -> None:
@@ -267,7 +267,7 @@ def test_a_stand_in_that_hands_over_and_forgets_takes_a_new_epoch() -> None:
     replaced = owner.put(first, b"replaced", 2)
     second = stand_in.put(b"", b"second", 3)  # it holds nothing any more
     merged = versions.merge(replaced, second)
-    assert [one.value for one in versions.siblings(merged, WALL_MS)] == [b"second", b"replaced"]
+    assert [one.value for one in reading.siblings(merged, WALL_MS)] == [b"second", b"replaced"]
     third = stand_in.put(merged, b"third", 4)
     assert decode(third).siblings[0].counter == 2, "and counts on in the epoch it took last"
     assert dict(decode(third).vector)[stand_in.prefix + (1).to_bytes(6, "big")] == 1

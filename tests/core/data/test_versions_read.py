@@ -25,7 +25,7 @@ from ringwise.core.data import record as records
 from ringwise.core.data.collections import collection_sync, deltas
 from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.collections.collection_supplement import supplement
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, removals, shadowing, versions
 from ringwise.core.data.record import Record, Sibling
 from ringwise.core.data.types.counter import EXPIRY, session_actor
 from ringwise.core.data.types.or_map import HASH, KINDS, SORTED
@@ -44,7 +44,7 @@ TYPES: dict[str, tuple[Change, Change]] = {
 
 
 def shown(state: bytes, wall_ms: int) -> list[object]:
-    found = versions.members(state, wall_ms), versions.fields(state, wall_ms), versions.scores(state, wall_ms)
+    found = reading.members(state, wall_ms), reading.fields(state, wall_ms), reading.scores(state, wall_ms)
     return [None if each is None else set(each) for each in found]
 
 
@@ -55,7 +55,7 @@ def test_a_key_emptied_of_one_type_accepts_another(before: str, after: str, expi
     (node,), wall_ms = replicas(1), NOW_MS
     with opening(form):
         change(node, TYPES[before][0])
-        assert [versions.allows_type(each, node.state, wall_ms) for each in TYPES] == [each == before for each in TYPES]
+        assert [reading.allows_type(each, node.state, wall_ms) for each in TYPES] == [each == before for each in TYPES]
         if expires:
             node.expire(wall_ms + 10)
             wall_ms += 10
@@ -63,13 +63,13 @@ def test_a_key_emptied_of_one_type_accepts_another(before: str, after: str, expi
             change(node, TYPES[before][1])
         assert shown(node.state, wall_ms) == [set(), set(), set()]
         assert (
-            versions.visible_version(node.state, wall_ms) is None
-            and versions.hyperloglog_value(node.state, wall_ms) is None
+            reading.visible_version(node.state, wall_ms) is None
+            and reading.hyperloglog_value(node.state, wall_ms) is None
         )
-        assert all(versions.allows_type(each, node.state, wall_ms) for each in TYPES)
+        assert all(reading.allows_type(each, node.state, wall_ms) for each in TYPES)
         change(node, TYPES[after][0], wall_ms)
         assert shown(node.state, wall_ms) == [{b"m"} if each == after else None for each in TYPES]
-        live = versions.visible_version(node.state, wall_ms)
+        live = reading.visible_version(node.state, wall_ms)
         assert live is not None
         assert records.order(live)[2:] == (versions.max_stamp(node.state), 0, 0, after, False, b"")
 
@@ -89,12 +89,12 @@ def test_the_newest_of_concurrent_types_is_shown(newest: str, form: int) -> None
         if newest == "set":
             change(a, AddMembers((b"n",), MEGABYTE))
         a.merge(b.state)
-        assert versions.allows_type(MEMBER, a.state, NOW_MS) == (newest == "set")
+        assert reading.allows_type(MEMBER, a.state, NOW_MS) == (newest == "set")
         if newest == "estimate":
-            assert versions.hyperloglog_value(a.state, NOW_MS) is not None
+            assert reading.hyperloglog_value(a.state, NOW_MS) is not None
         else:
             with pytest.raises(WrongType if newest == "set" else NotHyperLogLog):
-                versions.hyperloglog_value(a.state, NOW_MS)
+                reading.hyperloglog_value(a.state, NOW_MS)
 
 
 @FORMS
@@ -107,7 +107,7 @@ def test_a_passed_expiry_does_not_apply_to_later_members(form: int) -> None:
         b.stamp = (NOW_MS + 20) << 16
         change(b, AddMembers((b"new",), MEGABYTE), NOW_MS + 20)  # has not heard of the expiry
         a.merge(b.state)
-        live = versions.visible_version(a.state, NOW_MS + 20)
+        live = reading.visible_version(a.state, NOW_MS + 20)
         assert live is not None and live.expiry_ms == 0
 
 
@@ -167,14 +167,14 @@ def test_v5_a_newer_concurrent_value_shadows_a_set() -> None:
     a, b = replicas(2)
     a.set(b"first")
     first = a.state
-    assert versions.shadowing_stamp(first, first) == 0
+    assert shadowing.shadowing_stamp(first, first) == 0
     b.stamp = 9
     b.set(b"ahead")
-    assert versions.shadowing_stamp(versions.merge(first, b.state), first) == 10
-    assert versions.shadowing_stamp(versions.merge(first, b.state), b.state) == 0
+    assert shadowing.shadowing_stamp(versions.merge(first, b.state), first) == 10
+    assert shadowing.shadowing_stamp(versions.merge(first, b.state), b.state) == 0
     a.set(b"second")
     a.expire(NOW_MS)
-    assert versions.shadowing_stamp(a.state, first) == 0, "what has replaced it came later"
+    assert shadowing.shadowing_stamp(a.state, first) == 0, "what has replaced it came later"
 
 
 @FORMS
@@ -189,10 +189,10 @@ def test_v5_a_newer_collection_or_expiry_shadows_a_set(form: int) -> None:
             b.set(b"new")
             b.stamp = 5
             b.set(b"newer")
-            assert versions.shadowing_stamp(versions.merge(a.state, b.state), b.state) == 9
+            assert shadowing.shadowing_stamp(versions.merge(a.state, b.state), b.state) == 9
             b.stamp = 9
             b.set(b"newest")
-            assert versions.shadowing_stamp(versions.merge(a.state, b.state), b.state) == 0
+            assert shadowing.shadowing_stamp(versions.merge(a.state, b.state), b.state) == 0
 
 
 def test_v5_an_increment_does_not_shadow_its_base() -> None:
@@ -200,7 +200,7 @@ def test_v5_an_increment_does_not_shadow_its_base() -> None:
     node.set(b"1")
     first = node.state
     node.incr()
-    assert versions.shadowing_stamp(node.state, first) == 0
+    assert shadowing.shadowing_stamp(node.state, first) == 0
 
 
 # --- tombstone collection (V8)
@@ -241,14 +241,14 @@ def test_v8_a_record_is_dead_when_no_later_read_can_show_anything(found: list[Si
     context = [(each.actor, 1) for each in found]
     for form in (NEVER, ALWAYS):
         with opening(form):
-            assert versions.is_dead(records.encode(Record(context, [], found)), WALL_MS) == is_dead
-    assert not versions.is_dead(records.encode(Record(context, [], found, world=1)), WALL_MS)
+            assert reading.is_dead(records.encode(Record(context, [], found)), WALL_MS) == is_dead
+    assert not reading.is_dead(records.encode(Record(context, [], found, world=1)), WALL_MS)
     remembers = sorted([*context, (session_actor(b"s"), 1)])
-    assert not versions.is_dead(records.encode(Record(remembers, [], found)), WALL_MS), "it would count once more"
+    assert not reading.is_dead(records.encode(Record(remembers, [], found)), WALL_MS), "it would count once more"
 
 
 def test_v8_an_absent_record_is_not_dead() -> None:
-    assert not versions.is_dead(b"", WALL_MS)
+    assert not reading.is_dead(b"", WALL_MS)
 
 
 @FORMS
@@ -262,22 +262,22 @@ def test_v8_remains_of_a_removed_member_are_found_and_dropped(entry: str, form: 
             a, SetFields(((other, b"1"),), MEGABYTE) if entry == HASH.entry else SetScores(((other, 1.0),), 0, MEGABYTE)
         )
         change(a, add)
-        assert versions.removed_members(a.state, WALL_MS) == []
+        assert removals.removed_members(a.state, WALL_MS) == []
         a.stamp = THEN - 1
         change(a, remove)
-        assert versions.removed_members(a.state, WALL_MS) == [], "not before that time"
-        assert versions.removed_members(a.state, WALL_MS + 1) == [b"m"]
-        assert [versions.is_removed(a.state, b"m", WALL_MS + late) for late in (0, 1)] == [False, True]
-        assert not versions.is_removed(a.state, other, WALL_MS + 1)
+        assert removals.removed_members(a.state, WALL_MS) == [], "not before that time"
+        assert removals.removed_members(a.state, WALL_MS + 1) == [b"m"]
+        assert [removals.is_removed(a.state, b"m", WALL_MS + late) for late in (0, 1)] == [False, True]
+        assert not removals.is_removed(a.state, other, WALL_MS + 1)
         b.merge(a.state)
-        digest = versions.digest_of_member(a.state, b"m")
-        assert digest and digest == versions.digest_of_member(b.state, b"m")
-        assert not versions.digest_of_member(a.state, b"absent")
+        digest = removals.digest_of_member(a.state, b"m")
+        assert digest and digest == removals.digest_of_member(b.state, b"m")
+        assert not removals.digest_of_member(a.state, b"absent")
         change(b, add, WALL_MS + 1)
-        assert digest != versions.digest_of_member(b.state, b"m")
-        left = versions.without_members(a.state, [b"m"])
+        assert digest != removals.digest_of_member(b.state, b"m")
+        left = removals.without_members(a.state, [b"m"])
         assert type(left) is type(a.state)
-        assert versions.removed_members(left, WALL_MS + 1) == [] and not versions.digest_of_member(left, b"m")
+        assert removals.removed_members(left, WALL_MS + 1) == [] and not removals.digest_of_member(left, b"m")
         assert shown(left, WALL_MS) == shown(a.state, WALL_MS)
         assert versions.merge(left, a.state) == left, "nobody brings it back"
 
@@ -286,13 +286,13 @@ def test_v8_other_records_have_no_removed_members() -> None:
     (node,) = replicas(1)
     node.set(b"\0hg")
     for state in (b"", node.state):
-        assert versions.removed_members(state, WALL_MS) == [] and not versions.is_removed(state, b"m", WALL_MS)
-        assert versions.digest_of_member(state, b"m") == b""
-        assert versions.without_members(state, [b"m"]) == state
+        assert removals.removed_members(state, WALL_MS) == [] and not removals.is_removed(state, b"m", WALL_MS)
+        assert removals.digest_of_member(state, b"m") == b""
+        assert removals.without_members(state, [b"m"]) == state
 
 
 def test_latest_shows_the_newest_version_or_nothing() -> None:
     old, new = version(A, 5), version(B, 6)
     context = [(A, 1), (B, 1)]
-    assert versions.latest(records.encode(Record(context, [], [old, new])), WALL_MS) == [new]
-    assert versions.latest(records.encode(Record(context, [], [old, version(B, 6, deleted=True)])), WALL_MS) == []
+    assert reading.latest(records.encode(Record(context, [], [old, new])), WALL_MS) == [new]
+    assert reading.latest(records.encode(Record(context, [], [old, version(B, 6, deleted=True)])), WALL_MS) == []

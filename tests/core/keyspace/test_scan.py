@@ -11,7 +11,7 @@ from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, Level
 from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation, position_of
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure, ImpossibleLevel, NotReady, Overloaded, QuorumNotReached
 from ringwise.core.keyspace.scan import FIRST_READS, Page
@@ -64,7 +64,7 @@ def scan_all(cluster: Cluster, node: Node, count: int = 10, level: Level = QUORU
         page = request.page
         assert page.cursor == 0 or page.cursor > cursor
         for key, record in page.found:
-            assert versions.value_of(record, cluster.wall_ms) is not None
+            assert reading.value_of(record, cluster.wall_ms) is not None
             assert cursor <= position_of(slot_of(key), key) < (page.cursor or END)
         keys += [key for key, _ in page.found]
         cursor = page.cursor

@@ -7,7 +7,7 @@ from tests.core.rebalancing.moves import FORGETFUL, KEY, SLOT
 from tests.core.replacing import LIVE
 from tests.core.transcript import Scene
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 
 ROW = LIVE.row_key(KEY)
 MANY = " ".join(f"{number:0200}" for number in range(200))  # so many members that a stub travels in their place
@@ -46,7 +46,7 @@ def hop_until(scene, kind):
 
 
 def count_at_c(scene):
-    return len(versions.members(scene.node("c").store.records.get(ROW, b""), scene.wall_ms))
+    return len(reading.members(scene.node("c").store.records.get(ROW, b""), scene.wall_ms))
 
 
 @pytest.mark.parametrize("way", ["repair", "read", "catching_up", "pages"])

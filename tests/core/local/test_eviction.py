@@ -15,7 +15,7 @@ from tests.core.replacing import FAST
 from ringwise.core.cluster.bucket_rules import Settings, change
 from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, ONE, QUORUM, STRONG
 from ringwise.core.data.ballots import NO_BALLOT
-from ringwise.core.data.merging import register, versions
+from ringwise.core.data.merging import reading, register, versions
 from ringwise.core.data.record import alarms
 from ringwise.core.operations.table import Step
 from ringwise.core.timers import SOON
@@ -40,7 +40,7 @@ def test_a_deletion_reaches_the_last_copy(last: int, is_down: bool) -> None:
     cache.heal()
     cache.read(holder, QUORUM)  # before the hint arrives
     cache.until(cache.is_quiescent)
-    assert versions.value_of(cache.read(holder), cache.wall_ms) is None
+    assert reading.value_of(cache.read(holder), cache.wall_ms) is None
 
 
 def test_an_owner_that_missed_a_write_evicts_its_old_value_if_the_new_one_is_evicted() -> None:
@@ -64,7 +64,7 @@ def test_v2_no_dot_is_issued_twice_after_an_older_copy_has_come_back() -> None:
     cache.evict(a)
     a.store.put(SLOT, cache.row_key, b"", older)
     cache.set(a, NEW)
-    assert versions.value_of(cache.read(a), cache.wall_ms) == NEW and alarms["dot_collision"] == collisions
+    assert reading.value_of(cache.read(a), cache.wall_ms) == NEW and alarms["dot_collision"] == collisions
 
 
 def test_a_set_replaces_what_its_coordinator_has_evicted() -> None:
@@ -126,7 +126,7 @@ def test_a_read_shows_the_last_value_or_nothing(seed: int) -> None:
             cache.update(node, "delete")
             last = None
         else:
-            assert versions.value_of(cache.read(node, QUORUM), cache.wall_ms) in (last, None)
+            assert reading.value_of(cache.read(node, QUORUM), cache.wall_ms) in (last, None)
 
 
 @pytest.mark.parametrize("size", [3, 200, 1500])
@@ -146,7 +146,7 @@ def test_a_read_shows_the_whole_hash_or_nothing(seed: int, size: int) -> None:
             cache.update(node, "hash_set", *hash_arguments(change))
             fields |= change
         else:
-            assert dict(versions.fields(cache.read(node, QUORUM), cache.wall_ms) or {}) in (fields, {})
+            assert dict(reading.fields(cache.read(node, QUORUM), cache.wall_ms) or {}) in (fields, {})
 
 
 @pytest.mark.parametrize("is_evicted", [False, True])
@@ -253,7 +253,7 @@ def test_a_fallback_node_does_not_evict_a_late_write():
     cache.evict(*cache.others)
     cache.heal()
     cache.until(cache.is_quiescent)
-    assert versions.value_of(cache.read(cache.owners[0]), cache.wall_ms) == NEW
+    assert reading.value_of(cache.read(cache.owners[0]), cache.wall_ms) == NEW
 
 
 @pytest.mark.found_a_bug  # seed 10900003 of --mixed
@@ -307,7 +307,7 @@ def test_a_hash_survives_the_move_of_a_dead_owners_slot():
     cache.update(a, "hash_set", *hash_arguments({b"last": NEW}))
     a.remove(c.name, lambda _: None)
     cache.until(lambda: c.id not in a.topology.owners[SLOT] and cache.is_quiescent())
-    assert len(versions.fields(cache.read(b), cache.wall_ms)) == 18
+    assert len(reading.fields(cache.read(b), cache.wall_ms)) == 18
 
 
 def test_an_update_that_finds_nothing_spares_a_key_that_has_not_crossed_yet():
@@ -318,7 +318,7 @@ def test_an_update_that_finds_nothing_spares_a_key_that_has_not_crossed_yet():
     cache.update(eu[0], "expire", cache.wall_ms + 60_000, 0)
     cache.heal()
     cache.until(cache.is_quiescent)
-    assert versions.value_of(cache.read(eu[0]), cache.wall_ms) == NEW
+    assert reading.value_of(cache.read(eu[0]), cache.wall_ms) == NEW
 
 
 @pytest.mark.parametrize("is_stale", [False, True])
@@ -334,7 +334,7 @@ def test_a_linearizable_key_does_not_begin_with_a_copy_that_other_owners_lack(is
         cache.evict(b)
     cache.view(a).update(KEY, "append", (b"!", 100), LINEARIZABLE, heard := Heard(), 0)
     assert cache.is_acknowledged(heard)
-    assert versions.value_of(heard.outcomes[0][1][1], cache.wall_ms) == (b"!" if is_stale else OLD + b"!")
+    assert reading.value_of(heard.outcomes[0][1][1], cache.wall_ms) == (b"!" if is_stale else OLD + b"!")
 
 
 @pytest.mark.parametrize("is_counter", [False, True])
@@ -358,9 +358,9 @@ def test_old_parts_do_not_join_a_key_that_was_deleted_evicted_and_begun_anew(is_
     cache.until(cache.is_quiescent)
     record = cache.read(c)
     if is_counter:
-        assert versions.value_of(record, cache.wall_ms) == b"2"
+        assert reading.value_of(record, cache.wall_ms) == b"2"
     else:
-        assert list(versions.fields(record, cache.wall_ms)) == [b"2"]
+        assert list(reading.fields(record, cache.wall_ms)) == [b"2"]
 
 
 def test_a_promise_does_not_protect_a_copy_that_an_evicted_write_has_replaced():
@@ -389,7 +389,7 @@ def test_an_update_does_not_use_an_old_copy_that_most_owners_lack(through):
     cache.pass_time(3000)
     cache.heal()
     cache.update(cache.owners[through], "set_add", BYTES_MAX, b"last")
-    assert set(versions.members(cache.read(a), cache.wall_ms)) == {b"last"}
+    assert set(reading.members(cache.read(a), cache.wall_ms)) == {b"last"}
 
 
 @pytest.mark.found_a_bug  # seed 11700282 of --mixed
@@ -415,7 +415,7 @@ def test_an_update_drops_an_old_copy_while_an_owner_is_down_or_distant(
     if is_one_down:
         cache.split(a)
     cache.update(near[through], "set_add", BYTES_MAX, b"last")
-    assert set(versions.members(cache.read(c, cache.level), cache.wall_ms)) == {b"last"}
+    assert set(reading.members(cache.read(c, cache.level), cache.wall_ms)) == {b"last"}
 
 
 @pytest.mark.parametrize("decides", [False, True])
@@ -434,7 +434,7 @@ def test_an_update_does_not_use_a_copy_for_which_a_hint_waits(through, decides, 
     cache.connect(a, c)
     cache.connect(c, a)
     cache.update(cache.owners[through], "set_add", BYTES_MAX, b"last")
-    assert set(versions.members(cache.read(a, QUORUM), cache.wall_ms)) == {b"last"}
+    assert set(reading.members(cache.read(a, QUORUM), cache.wall_ms)) == {b"last"}
 
 
 @pytest.mark.found_a_bug  # seed 12000144 of --mixed
@@ -507,7 +507,7 @@ def test_a_read_does_not_repair_with_a_record_that_its_node_has_replaced_and_evi
     cache.step(a)
     cache.evict(a)
     cache.until(lambda: 0 in heard.outcomes and cache.is_quiescent())
-    assert versions.value_of(a.store.find(SLOT, cache.row_key), cache.wall_ms) != OLD
+    assert reading.value_of(a.store.find(SLOT, cache.row_key), cache.wall_ms) != OLD
 
 
 @pytest.mark.parametrize("is_hash", [False, True])
@@ -527,7 +527,7 @@ def test_old_members_stay_hidden_when_their_copy_is_merged_with_a_key_that_has_b
     add(b"next")
     add(b"last")
     merged = versions.merge(old, cache.read(a, QUORUM))
-    assert set((versions.fields if is_hash else versions.members)(merged, cache.wall_ms)) == {b"next", b"last"}
+    assert set((reading.fields if is_hash else reading.members)(merged, cache.wall_ms)) == {b"next", b"last"}
 
 
 def test_a_late_write_does_not_fill_a_register_that_began_after_an_eviction():
@@ -561,7 +561,7 @@ def test_an_agreed_step_does_not_use_an_old_copy_that_most_owners_lack(through, 
     cache.heal()
     cache.level = level
     cache.update(cache.owners[through], "append", b"x", BYTES_MAX)
-    assert versions.value_of(cache.read(a), cache.wall_ms) == b"x"
+    assert reading.value_of(cache.read(a), cache.wall_ms) == b"x"
 
 
 @pytest.mark.parametrize("key", [KEY, b"{k}other"])
@@ -575,7 +575,7 @@ def test_no_key_of_a_group_goes_on_from_a_copy_for_which_a_hint_waits(through, l
     def append(node, value, level):
         cache.view(node).update(key, "append", (value, BYTES_MAX), level, heard := Heard(), 0)
         assert cache.is_acknowledged(heard)
-        return versions.value_of(heard.outcomes[0][1][1], cache.wall_ms)
+        return reading.value_of(heard.outcomes[0][1][1], cache.wall_ms)
 
     append(a, b"first", ALL)
     a.hints._timer.call = lambda: SOON

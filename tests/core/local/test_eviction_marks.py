@@ -11,7 +11,7 @@ from tests.core.replacing import lose
 from ringwise.core.cluster import bucket_rules, document_changes
 from ringwise.core.cluster.formats import FORMAT, FORMAT_BEFORE
 from ringwise.core.consistency import LINEARIZABLE, ONE, QUORUM
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.local.eviction_marks import EvictionMarks
 from ringwise.core.timers import SOON
 
@@ -30,11 +30,11 @@ def repair(cache):
 
 
 def value(cache, node):
-    return versions.value_of(cache.read(node, QUORUM), cache.wall_ms)
+    return reading.value_of(cache.read(node, QUORUM), cache.wall_ms)
 
 
 def copies(cache):
-    return [versions.value_of(node.store.find(SLOT, cache.row_key), cache.wall_ms) for node in cache.holders()]
+    return [reading.value_of(node.store.find(SLOT, cache.row_key), cache.wall_ms) for node in cache.holders()]
 
 
 def test_a_key_survives_a_node_that_is_killed_while_its_slot_moves():

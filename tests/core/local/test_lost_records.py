@@ -7,7 +7,7 @@ from tests.core.nodes import Cluster, Heard
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ONE
 from ringwise.core.data import record
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 
 
 def test_v2_a_node_that_lost_a_record_does_not_issue_the_lost_dots_again() -> None:
@@ -34,6 +34,6 @@ def test_v2_a_node_that_lost_a_record_does_not_issue_the_lost_dots_again() -> No
     assert value == b"later"
     assert dot not in [(s.actor, s.counter) for s in record.decode(lost).siblings]
     merged = versions.merge(lost, store.records[row_key])
-    assert {s.value for s in versions.siblings(merged, 0)} == {b"only here", b"later"}, (
+    assert {s.value for s in reading.siblings(merged, 0)} == {b"only here", b"later"}, (
         "nothing is mistaken for the other"
     )

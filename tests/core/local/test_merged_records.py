@@ -19,7 +19,7 @@ from ringwise.core.data.collections.head import encode_head
 from ringwise.core.data.collections.indexed_collection import copy_of
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, may_wait
 from ringwise.core.data.keys import HINTS, key_of
-from ringwise.core.data.merging import register, versions
+from ringwise.core.data.merging import agreed, reading, register, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.register import Register
 from ringwise.core.data.record import CHECKSUM, UNKNOWN, encoded
@@ -69,7 +69,7 @@ class Meeting(Scene):
 
     def members(self, record=None):
         """Returns those that OLD lacks, after a check that the others are there."""
-        members = set(versions.members(record or self.stored, self.wall_ms))
+        members = set(reading.members(record or self.stored, self.wall_ms))
         assert members >= set(OLD.rows)
         return members - set(OLD.rows)
 
@@ -233,7 +233,7 @@ def test_a_large_string_that_has_caught_up_is_logged_as_a_patch_or_as_the_merged
     assert len(scene.store.log[-1]) < 1000
     scene.give(put(b"", b"x", 5), "a")
     state = scene.catch_up(is_string=True)
-    assert len(versions.siblings(state, scene.wall_ms)) == 2 and scene.logged()[-1] == [(ROW, encoded(state))]
+    assert len(reading.siblings(state, scene.wall_ms)) == 2 and scene.logged()[-1] == [(ROW, encoded(state))]
 
 
 def test_a_fallback_node_that_has_handed_a_collection_over_does_not_store_it_again():
@@ -296,7 +296,7 @@ def store(scene, local, record, merge=versions.merge):
 
 def test_a_state_that_the_linearizable_record_has_seen_is_no_late_write():
     scene, seen = Meeting(), put(b"", b"x", 5)
-    marked = versions.with_linearizable_flag(put(seen, b"y", 6))
+    marked = agreed.with_linearizable_flag(put(seen, b"y", 6))
     assert store(scene, seen, marked) == marked and not scene.late_writes()
 
 

@@ -12,7 +12,7 @@ from tests.core.tombstones.deletions import cluster_of, first_of, gone, held, un
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.consistency import LINEARIZABLE, QUORUM, Level
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.operations.conditional import EQUAL, set_if
@@ -26,7 +26,7 @@ def test_a_replaced_value_gets_the_time_to_live_of_its_bucket(condition: int, ke
     record = DotSource(b"owner1", b"fake").write(b"", Write(b"old", expiry_ms=3000), 1)
     change, bucket = Change(set_if, condition, b"old", b"new", 0, keeps), Bucket(BucketRules(ttl_s=7))
     after = change.apply(DotSource(b"owner2", b"fake"), record, 2, 1000, bucket)
-    assert versions.visible_version(after, 1000).expiry_ms == expiry_ms
+    assert reading.visible_version(after, 1000).expiry_ms == expiry_ms
 
 
 @pytest.mark.parametrize(("before", "level"), [(LINEARIZABLE, QUORUM), (QUORUM, LINEARIZABLE)])

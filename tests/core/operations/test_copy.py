@@ -9,7 +9,7 @@ from tests.core.changes import AddElements, AddMembers, AddToField, Copy, SetFie
 from tests.core.data.replicas import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
 
 from ringwise.core.data import record
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.types import hyperloglog
 from ringwise.core.data.types.hyperloglog import of_elements
@@ -73,7 +73,7 @@ def test_a_copy_shows_what_its_source_shows_whatever_was_there(kind: str, before
     filled(target, before)
     old = record.unpack(target.state).siblings
     copied(source.state, target)
-    (there,), (made,) = versions.siblings(source.state, NOW_MS), versions.siblings(target.state, NOW_MS)
+    (there,), (made,) = reading.siblings(source.state, NOW_MS), reading.siblings(target.state, NOW_MS)
     assert (made.value, made.content_type, made.flags, made.expiry_ms) == (
         there.value,
         there.content_type,
@@ -81,7 +81,7 @@ def test_a_copy_shows_what_its_source_shows_whatever_was_there(kind: str, before
         NOW_MS + 5,
     )
     assert not set(old) & set(record.unpack(target.state).siblings)
-    assert versions.visible_version(target.state, NOW_MS + 5) is None
+    assert reading.visible_version(target.state, NOW_MS + 5) is None
     assert versions.max_stamp(target.state) > max((each.stamp for each in old), default=0)
     merge_keeps_its_laws(source.state, target.state, b"")
 
@@ -96,8 +96,8 @@ def test_a_copied_counter_still_counts() -> None:
     add_elements(source, b"x")
     copied(source.state, target)
     add_elements(target, b"y")
-    assert versions.hyperloglog_value(target.state, NOW_MS) == of_elements([b"x", b"y"])
-    assert versions.hyperloglog_value(source.state, NOW_MS) == of_elements([b"x"])
+    assert reading.hyperloglog_value(target.state, NOW_MS) == of_elements([b"x", b"y"])
+    assert reading.hyperloglog_value(source.state, NOW_MS) == of_elements([b"x"])
 
 
 def test_the_visible_sibling_is_copied_as_one_version() -> None:
@@ -106,9 +106,9 @@ def test_the_visible_sibling_is_copied_as_one_version() -> None:
     b.stamp = 10
     b.set(b"newer")
     meet(a, b)
-    assert len(versions.siblings(a.state, NOW_MS)) == 2
+    assert len(reading.siblings(a.state, NOW_MS)) == 2
     copied(a.state, target)
-    assert [each.value for each in versions.siblings(target.state, NOW_MS)] == [b"newer"]
+    assert [each.value for each in reading.siblings(target.state, NOW_MS)] == [b"newer"]
     add_elements(a := replicas()[0], b"x")
     add_elements(b := replicas()[1], b"y")
     meet(a, b)
@@ -147,7 +147,7 @@ def test_copies_among_other_writes_keep_the_laws_of_merging(steps: list[tuple[st
             case "copy":
                 copied(source.state, nodes[at])
             case "add":
-                if versions.members(nodes[at].state, NOW_MS) is not None:
+                if reading.members(nodes[at].state, NOW_MS) is not None:
                     add_members(nodes[at], b"%d" % number)
             case "del":
                 nodes[at].set(b"", tombstone=True)

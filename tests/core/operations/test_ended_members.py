@@ -6,7 +6,7 @@ import pytest
 from tests.core.changes import BUCKET, Stopped
 from tests.core.forms import ALWAYS, NEVER, opening
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.types import or_list
 from ringwise.core.data.types.or_map import HASH, SORTED, score_bytes
@@ -21,22 +21,22 @@ TYPES = {
     "set": (
         lambda working_copy, new: sets.set_add(working_copy, 0, new),
         sets.set_remove,
-        lambda *at: versions.members_in(*at).by_name,
+        lambda *at: reading.members_in(*at).by_name,
     ),
     "hash": (
         lambda working_copy, new: hashes.hash_set(working_copy, 0, new, b"1"),
         hashes.hash_remove,
-        lambda *at: versions.fields_in(HASH, *at),
+        lambda *at: reading.fields_in(HASH, *at),
     ),
     "counts": (
         lambda working_copy, new: hashes.hash_increment(working_copy, 0, new, b"1"),
         hashes.hash_remove,
-        lambda *at: versions.fields_in(HASH, *at),
+        lambda *at: reading.fields_in(HASH, *at),
     ),
     "sorted": (
         lambda working_copy, new: sorted_sets.score_set(working_copy, 0, 0, new, score_bytes(1)),
         sorted_sets.score_remove,
-        lambda *at: versions.fields_in(SORTED, *at),
+        lambda *at: reading.fields_in(SORTED, *at),
     ),
     "list": (
         lambda working_copy, new: lists.list_push(working_copy, LIMIT, False, True, new),

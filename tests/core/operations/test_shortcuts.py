@@ -9,7 +9,7 @@ from tests.core.forms import ALWAYS, NEVER, opening
 from ringwise.core.data import record as records
 from ringwise.core.data.collections.collection_changes import covering
 from ringwise.core.data.collections.ended_members import Bulk
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.record import unpack
 from ringwise.core.data.types import or_map
@@ -77,7 +77,7 @@ def history(seed, source):
         assert records.unpack(working_copy.record) == records.decode(
             bytes(bytearray(records.encoded(working_copy.record)))
         )
-        scores = versions.scores(working_copy.record, wall_ms + 5)
+        scores = reading.scores(working_copy.record, wall_ms + 5)
         told.append((result, records.encoded(working_copy.record), scores and dict(scores)))
     return told
 
@@ -86,7 +86,7 @@ def history(seed, source):
 def test_shortcuts_give_the_same_records_and_results(form, monkeypatch):
     with opening(form):
         fast = [history(seed, DotSource) for seed in range(60)]
-        monkeypatch.setattr(versions, "versions_for", lambda *_: None)
+        monkeypatch.setattr(reading, "versions_for", lambda *_: None)
         monkeypatch.setattr(or_map, "plain_scores", lambda *_: None)
         monkeypatch.setattr(counters, "_begun_at_zero", lambda *_: None)
         for seed, told in enumerate(fast):

@@ -10,7 +10,7 @@ from tests.core.nodes import Cluster, Heard
 from tests.core.outcomes import error
 
 from ringwise.core.consistency import ALL, LINEARIZABLE, ONE
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import ClockSkewed
 from ringwise.core.operations.working_copy import NX
@@ -61,13 +61,11 @@ class Machines(Cluster):
         return result[1] if outcome == "updated" else result
 
     def values(self, key):
-        return {versions.value_of(self.do(node.get, key, ALL), node.wall_ms) for node in self.nodes}
+        return {reading.value_of(self.do(node.get, key, ALL), node.wall_ms) for node in self.nodes}
 
     def lock(self, node, name, end_ms=0):
         """Tries to take the lock, and returns its holder."""
-        return versions.value_of(
-            self.do(node.update, b"lock", "set_if", (NX, b"", name, end_ms, 0, 0), LINEARIZABLE), 0
-        )
+        return reading.value_of(self.do(node.update, b"lock", "set_if", (NX, b"", name, end_ms, 0, 0), LINEARIZABLE), 0)
 
     def answer(self, node, peer, there_ms, back_ms, stale_ms=0):
         """The peer's answer arrives now, after these times on its ways. It tells a time that was `stale_ms` old."""

@@ -15,7 +15,7 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ONE, Level
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.peers.messages import LEAVES, ROOT, DigestsReply, GetDigests, GetHashes, HashesReply, Message, decode
@@ -147,7 +147,7 @@ def test_concurrent_versions_become_siblings_on_both_sides() -> None:
     scene.round(0)
     one, two, _ = (store.records[row(b"new")] for store in scene.cluster.stores)
     assert one == two
-    assert {sibling.value for sibling in versions.siblings(one, scene.cluster.wall_ms)} == {b"red", b"blue"}
+    assert {sibling.value for sibling in reading.siblings(one, scene.cluster.wall_ms)} == {b"red", b"blue"}
     scene.round(0)
     assert scene.equal
 
@@ -381,7 +381,7 @@ def test_a_repaired_key_is_shown_at_one() -> None:
     scene.b.get(b"k7", ONE, scene.heard, 1_000)
     scene.cluster.run()
     kind, record = scene.heard.outcomes[1_000]
-    assert kind == "found" and versions.value_of(record, scene.cluster.wall_ms) == b"v"  # type: ignore[arg-type]
+    assert kind == "found" and reading.value_of(record, scene.cluster.wall_ms) == b"v"  # type: ignore[arg-type]
     assert key_of(row(b"k7")) == b"k7"
 
 

@@ -9,7 +9,7 @@ from tests.core.replacing import LIVE
 from ringwise.core.cluster.ring import slot_of, slot_of_row
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.keys import POSITION_BITS
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.hybrid_clock import stamp_at
@@ -89,7 +89,7 @@ def test_a_copy_keeps_what_only_this_node_has_and_the_peers_get_it():
     outage.write([*TAGGED[:3], b"{tag}own"], (2,), value=b"own")
     outage.repair.begin()
     assert outage.until(outage.is_equal, 10_000)
-    siblings = versions.siblings(outage.store.records[LIVE.row_key(TAGGED[0])], outage.cluster.wall_ms)
+    siblings = reading.siblings(outage.store.records[LIVE.row_key(TAGGED[0])], outage.cluster.wall_ms)
     assert {each.value for each in siblings} == {b"own", b"theirs"} and len(outage.store.records) == len(TAGGED) + 1
 
 

@@ -12,7 +12,7 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, Level
 from ringwise.core.data import record
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import UnknownOutcome
 from ringwise.core.node import Node
@@ -139,7 +139,7 @@ def test_a_removal_that_finds_nothing_reaches_w_owners(level: Level) -> None:
         cluster.deliver()
         cluster.step(second)
     assert heard.outcomes[2][0] == "updated"
-    assert [versions.fields(store.records[ROW], cluster.wall_ms) for store in cluster.stores] == [
+    assert [reading.fields(store.records[ROW], cluster.wall_ms) for store in cluster.stores] == [
         {},
         {},
         {b"field": b"v"},

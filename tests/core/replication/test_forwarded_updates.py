@@ -7,7 +7,7 @@ from tests.core.nodes import Heard
 from tests.core.rebalancing.moves import KEY, Moves
 
 from ringwise.core.consistency import ALL, LINEARIZABLE, QUORUM, Level
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.errors import Failure
 from ringwise.core.operations.table import Arguments
 from ringwise.core.sink import Sink
@@ -34,7 +34,7 @@ class Scene(Moves, Sink):
 
     def sums(self) -> list[int]:
         self.until(lambda: not self.node.forwarding.order.is_busy(KEY, self.node.bucket))
-        return [int(versions.value_of(after, self.wall_ms) or 0) for _, (_, after) in sorted(self.states.items())]
+        return [int(reading.value_of(after, self.wall_ms) or 0) for _, (_, after) in sorted(self.states.items())]
 
 
 def increments(*amounts: int) -> list[tuple[str, Arguments]]:
@@ -71,7 +71,7 @@ def test_a_member_of_a_linearizable_set_is_new_for_one_client_only() -> None:
     members = [b"a", b"b", b"a", b"b", b"c"]
     scene.forward(*[("set_add", (10_000, member)) for member in members])
     scene.until(lambda: len(scene.states) == len(members))
-    before = [versions.members(scene.states[index][0], scene.wall_ms) or () for index in range(len(members))]
+    before = [reading.members(scene.states[index][0], scene.wall_ms) or () for index in range(len(members))]
     assert [member not in each for member, each in zip(members, before, strict=True)] == [
         True,
         True,

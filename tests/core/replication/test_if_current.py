@@ -6,7 +6,7 @@ import pytest
 from tests.core.nodes import Cluster, Heard
 
 from ringwise.core.consistency import QUORUM
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure
 
@@ -38,4 +38,4 @@ def test_a_coordinator_that_missed_the_deletion_learns_of_it(size: int, unaware:
     others[0].get(b"session", QUORUM, heard, 4)
     cluster.run()
     shown = heard.outcomes[4][1]
-    assert isinstance(shown, bytes) and versions.visible_version(shown, cluster.wall_ms) is None
+    assert isinstance(shown, bytes) and reading.visible_version(shown, cluster.wall_ms) is None

@@ -16,7 +16,7 @@ from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.consistency import QUORUM, STRONG
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import decode
@@ -233,7 +233,7 @@ def test_sets_are_not_merged() -> None:
         store.records[row_key] = versions.merge(store.records[row_key], concurrent)
     first.get(b"s", QUORUM, heard, 1)
     cluster.run()
-    assert len(versions.siblings(heard.outcomes[1][1], 0)) == 2 and not calls[0]
+    assert len(reading.siblings(heard.outcomes[1][1], 0)) == 2 and not calls[0]
 
 
 def test_the_default_bucket_can_have_a_function() -> None:
@@ -271,4 +271,4 @@ def test_a_node_without_functions_shows_the_siblings() -> None:
 def test_unknown_policies_are_refused(policy: str) -> None:
     with pytest.raises(ChangeRefused, match="there is no policy"):
         buckets.create(document(Cluster().nodes[0]), "a", Settings(policy=policy))
-    assert versions.siblings(b"", 0) == []
+    assert reading.siblings(b"", 0) == []

@@ -14,7 +14,7 @@ from tests.core.nodes import Cluster, change_slots
 from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.peers import messages
@@ -160,4 +160,4 @@ def test_a_merged_collection_is_logged() -> None:
             owner.end_turn()
             held = owner.store.records[row_key]
             assert replayed(owner.store.log, owner.began)[row_key][:8] == held[:8]
-            assert set(versions.members(held, 0) or ()) == {b"%d" % each for each in range(number + 1)}
+            assert set(reading.members(held, 0) or ()) == {b"%d" % each for each in range(number + 1)}

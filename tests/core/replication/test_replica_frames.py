@@ -17,7 +17,7 @@ from ringwise.core.data.collections.collection_excerpts import is_excerpt, with_
 from ringwise.core.data.collections.collection_sync import as_sent, stub
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, index_state
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.record import Record, Sibling, encoded
 from ringwise.core.data.types.or_set import MEMBER
@@ -483,7 +483,7 @@ def test_s2_news_from_an_excerpt_is_logged_as_a_state() -> None:
         owner.answers(
             owner.write([excerpt, delta, VALUES[2]], bases=[held[:8] + b"\1", held[:8] + b"\1", VALUES[2][:8]])
         )
-        assert set(versions.members(owner.store.records[RKEYS[0]], 0) or ()) == {b"n"}
+        assert set(reading.members(owner.store.records[RKEYS[0]], 0) or ()) == {b"n"}
         replayed = dict.fromkeys(RKEYS, b"")
         for columns in map(decode_chunk, owner.store.log):
             for row_key, record in zip(columns.row_keys, columns.records, strict=True):

@@ -6,7 +6,7 @@ import pytest
 from tests.core.nodes import Cluster, Heard
 
 from ringwise.core.consistency import ALL, ONE, QUORUM, STRONG, Level
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.errors import UnknownOutcome
 
 W3 = Level.parse(b"w=3")
@@ -71,7 +71,7 @@ def test_b1_order_holds_while_a_damaged_record_is_fetched() -> None:
     store.loaded()
     cluster.run()
     assert [heard.outcomes[i][0] for i in (1, 2, 3)] == ["stored"] * 3
-    assert versions.value_of(store.records[row(b"k")], cluster.wall_ms) == b"3"
+    assert reading.value_of(store.records[row(b"k")], cluster.wall_ms) == b"3"
 
 
 @pytest.mark.parametrize("level", [QUORUM, STRONG])

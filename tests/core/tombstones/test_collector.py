@@ -26,7 +26,7 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ALL, LINEARIZABLE, ONE, QUORUM
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import BucketIncarnation, key_of
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, removals, versions
 from ringwise.core.data.merging.lifetime import NEVER
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import size_of
@@ -83,10 +83,10 @@ def test_an_expired_value_stays_while_another_owner_has_its_persist() -> None:
     cluster.run()
     assert heard.outcomes[1][0] == "updated"
     idle(cluster)
-    assert [versions.value_of(record, cluster.wall_ms) for record in held(cluster)] == [None, None, b"v"]
+    assert [reading.value_of(record, cluster.wall_ms) for record in held(cluster)] == [None, None, b"v"]
     rejoin(cluster, away)
     settle(cluster)
-    assert [versions.value_of(record, cluster.wall_ms) for record in held(cluster)] == [b"v"] * 3
+    assert [reading.value_of(record, cluster.wall_ms) for record in held(cluster)] == [b"v"] * 3
 
 
 def test_an_empty_set_is_dropped_too() -> None:
@@ -266,7 +266,7 @@ def test_a_key_that_is_written_again_meanwhile_stays() -> None:
     first.put(b"k", b"again", QUORUM, heard, 0)
     cluster.run()
     idle(cluster)
-    assert {versions.value_of(record, cluster.wall_ms) for record in held(cluster)} == {b"again"}
+    assert {reading.value_of(record, cluster.wall_ms) for record in held(cluster)} == {b"again"}
 
 
 def test_a_key_is_deleted_written_and_deleted_again() -> None:
@@ -287,7 +287,7 @@ def test_an_old_context_does_no_harm() -> None:
     until(cluster, partial(gone, cluster))
     first_of(cluster).write(b"k", Write(b"new", context=context), QUORUM, heard, 0)
     cluster.run()
-    assert versions.value_of(versions.merge(held(cluster)[0], before), cluster.wall_ms) == b"new"
+    assert reading.value_of(versions.merge(held(cluster)[0], before), cluster.wall_ms) == b"new"
 
 
 def test_a_dot_is_not_issued_again_though_a_client_names_a_smaller_one() -> None:
@@ -601,10 +601,10 @@ def test_the_rest_of_removed_members_is_dropped(count: int) -> None:
         change_scores(cluster, b, "score_remove", b"m%d" % number)
     assert size_of(held(cluster)[0]) > before + 800
     until(cluster, lambda: all(size_of(record) < before + 200 for record in held(cluster)))
-    assert all(len(versions.scores(record, cluster.wall_ms) or ()) == count for record in held(cluster))
+    assert all(len(reading.scores(record, cluster.wall_ms) or ()) == count for record in held(cluster))
     assert len({record[:8] for record in held(cluster)}) == 1
     increment(cluster, b, b"m1")
-    assert (versions.scores(held(cluster)[0], cluster.wall_ms) or {})[b"m1"] == 1.0
+    assert (reading.scores(held(cluster)[0], cluster.wall_ms) or {})[b"m1"] == 1.0
 
 
 def test_the_rest_of_a_removed_member_waits_for_an_owner_that_is_away() -> None:
@@ -617,10 +617,10 @@ def test_the_rest_of_a_removed_member_waits_for_an_owner_that_is_away() -> None:
     increment(cluster, a, b"m")
     change_scores(cluster, a, "score_remove", b"m")
     idle(cluster)
-    assert versions.removed_members(held(cluster)[0], cluster.wall_ms) == [b"m"]
+    assert removals.removed_members(held(cluster)[0], cluster.wall_ms) == [b"m"]
     rejoin(cluster, c)
-    until(cluster, lambda: not any(versions.removed_members(record, cluster.wall_ms) for record in held(cluster)))
-    assert [set(versions.scores(record, cluster.wall_ms) or ()) for record in held(cluster)] == [{b"n"}] * 3
+    until(cluster, lambda: not any(removals.removed_members(record, cluster.wall_ms) for record in held(cluster)))
+    assert [set(reading.scores(record, cluster.wall_ms) or ()) for record in held(cluster)] == [{b"n"}] * 3
 
 
 def test_a_node_is_quiescent_when_its_deletions_are_on_the_disk() -> None:
@@ -666,7 +666,7 @@ def test_nothing_is_left_of_the_removed_fields_of_a_linearizable_key(fields):
         update("hash_increment", 1 << 20, b"job-%d" % number, b"1", 0)
         update("hash_remove", b"job-%d" % number)
     until(cluster, lambda: versions_held() <= fields + 1, ticks=3000)
-    assert {len(versions.fields(record, cluster.wall_ms)) for record in held(cluster)} == {fields}
+    assert {len(reading.fields(record, cluster.wall_ms)) for record in held(cluster)} == {fields}
 
 
 @pytest.mark.parametrize("level", [ONE, QUORUM])
@@ -692,7 +692,7 @@ def test_a_write_stays_while_the_register_of_its_key_is_collected(level):
     idle(cluster)
     first.get(b"k", LINEARIZABLE, heard, 1)
     until(cluster, lambda: 1 in heard.outcomes)
-    assert heard.outcomes[0][0] == "stored" and versions.value_of(heard.outcomes[1][1], cluster.wall_ms) == b"new"
+    assert heard.outcomes[0][0] == "stored" and reading.value_of(heard.outcomes[1][1], cluster.wall_ms) == b"new"
 
 
 def test_owners_refuse_given_up_frames_from_the_second_check_on():
@@ -713,4 +713,4 @@ def test_a_key_that_is_written_after_the_last_check_stays():
     assert not cluster.of_type(messages.DropTombstones)
     until(cluster, lambda: first.tombstones.rounds)
     assert cluster.of_type(messages.DropTombstones)
-    assert {versions.value_of(record, cluster.wall_ms) for record in held(cluster)} == {b"again"}
+    assert {reading.value_of(record, cluster.wall_ms) for record in held(cluster)} == {b"again"}

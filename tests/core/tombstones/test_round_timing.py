@@ -11,7 +11,7 @@ from tests.core.tombstones.deletions import CONFIG, LIVE, ROW, first_of, gone, h
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ALL
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import expiries, reading, versions
 from ringwise.core.data.merging.lifetime import NEVER
 from ringwise.core.operations.field_expiry import fields_set
 from ringwise.core.peers.disk_marks import DiskMarks
@@ -206,7 +206,7 @@ def test_the_expired_fields_of_many_hashes_are_removed_in_consecutive_steps_but_
         node.store.put(slot_of(key), LIVE.row_key(key), b"", record)
 
     def left():
-        return sum(versions.expiring_hash(held(cluster, key)[0]) is not None for key in keys)
+        return sum(expiries.expiring_hash(held(cluster, key)[0]) is not None for key in keys)
 
     assert left() == len(keys)
     cluster.until(lambda: left() < len(keys))
@@ -216,4 +216,4 @@ def test_the_expired_fields_of_many_hashes_are_removed_in_consecutive_steps_but_
     node.tombstones.suspended = False
     cluster.until(lambda: left() < before, 10, ticks=12)
     cluster.until(lambda: not left(), 1, ticks=3)
-    assert all(versions.fields(held(cluster, key)[0], cluster.wall_ms) == {b"stays": b"v"} for key in keys)
+    assert all(reading.fields(held(cluster, key)[0], cluster.wall_ms) == {b"stays": b"v"} for key in keys)

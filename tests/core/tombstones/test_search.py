@@ -9,7 +9,7 @@ from tests.core.tombstones.deletions import LIVE, ROW
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.config import NodeConfig
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import expiries, removals, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.field_expiry import fields_set
@@ -68,12 +68,12 @@ def with_removed(count, stamp=100):
     for number in range(count + 1):
         record = AddToField(b"%d" % number, 1, LIMIT).apply(dots, record, stamp, 0)
     record = Change(hash_remove, *(b"%d" % number for number in range(count))).apply(dots, record, stamp + 1, 0)
-    return versions.with_removed_members(record)
+    return removals.with_removed_members(record)
 
 
 def with_expiring_field(expiry_ms):
     record = Change(fields_set, LIMIT, expiry_ms, [b"f", b"v"]).apply(DotSource(b"a" * 6, b"test"), b"", 100, 0)
-    return versions.expiring_hash(record)
+    return expiries.expiring_hash(record)
 
 
 @pytest.mark.parametrize("portion", [1, 10])

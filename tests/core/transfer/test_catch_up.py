@@ -15,7 +15,7 @@ from ringwise.core.data.collections.deltas import Revisions
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.replaced_types import replaced_types
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.data.merging import long_join, register, versions
+from ringwise.core.data.merging import long_join, reading, register, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.record import CHECKSUM, encoded
 from ringwise.core.peers.messages import Fetch, FetchReply, Read, ReadReply, encode
@@ -75,7 +75,7 @@ class Gap(Tapped):
         return self.count(self.results.pop(0))
 
     def count(self, record):
-        return None if record is None else len(versions.members(record, self.wall_ms) or ())
+        return None if record is None else len(reading.members(record, self.wall_ms) or ())
 
     @property
     def stored(self):

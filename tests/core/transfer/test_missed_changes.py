@@ -13,7 +13,7 @@ from tests.core.outages import isolate, rejoin, settle
 
 from ringwise.core.consistency import ALL, QUORUM, Level
 from ringwise.core.data.collections import indexed_collection
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 
 LIMIT = 1 << 25
 ONE = Level.parse(b"one")
@@ -73,8 +73,8 @@ class Changes(Cluster):
         how, record = heard.outcomes[0]
         assert how == "found" and isinstance(record, bytes), record
         if self.kind == "set":
-            return b"m" if b"m" in (versions.members(record, self.wall_ms) or ()) else None
-        return (versions.fields(record, self.wall_ms) or {}).get(b"m")
+            return b"m" if b"m" in (reading.members(record, self.wall_ms) or ()) else None
+        return (reading.fields(record, self.wall_ms) or {}).get(b"m")
 
 
 def play(scene: Scene, kind: str, index_from: int) -> list[bytes | None]:

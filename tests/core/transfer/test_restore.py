@@ -25,7 +25,7 @@ from ringwise.core.cluster.ring import OWN_NUMBERS, SLOTS, slot_of_row
 from ringwise.core.consistency import QUORUM
 from ringwise.core.data.ballots import ballot_of
 from ringwise.core.data.keys import KEY_AT, BucketIncarnation, storage_key
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.register import Register
 from ringwise.core.data.merging.versions import Write
@@ -54,7 +54,7 @@ def test_a_node_keeps_a_tombstone_until_its_snapshot() -> None:
     late.keep_records(True)
     early_snapshot = set_and_delete(cluster)
     idle(cluster)
-    assert versions.value_of(versions.merge(early_snapshot, held(cluster)[cluster.nodes.index(late)]), 0) is None
+    assert reading.value_of(versions.merge(early_snapshot, held(cluster)[cluster.nodes.index(late)]), 0) is None
     late.keep_records(False)
     until(cluster, partial(gone, cluster))
 

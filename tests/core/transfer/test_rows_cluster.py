@@ -12,7 +12,7 @@ from ringwise.core.consistency import ONE, QUORUM, STRONG, Level
 from ringwise.core.data.collections import collection_excerpts, collection_sync
 from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.record import encode, encoded
 from ringwise.core.errors import Failure, QuorumNotReached
 from ringwise.core.node import Node
@@ -59,7 +59,7 @@ class Scene(Cluster):
                 self.pass_time(30)
         how, record = self.heard.outcomes[self.numbers]
         assert how == "found" and isinstance(record, bytes), record
-        return set(versions.members(record, self.wall_ms) or ())
+        return set(reading.members(record, self.wall_ms) or ())
 
     def cost(self) -> tuple[int, int]:
         """(Bytes sent, bytes logged) since it was asked last."""
@@ -143,7 +143,7 @@ def test_strong_reads_repair_what_differs_before_they_answer(scene: Scene) -> No
     scene.run()
     scene.stores[scene.nodes.index(c)].records[ROW] = before  # as if it had missed it
     assert b"x" in scene.members(b, STRONG)
-    assert b"x" in (versions.members(scene.stores[scene.nodes.index(c)].records[ROW], scene.wall_ms) or ())
+    assert b"x" in (reading.members(scene.stores[scene.nodes.index(c)].records[ROW], scene.wall_ms) or ())
 
 
 def test_a_part_at_a_stand_in_is_no_copy(scene: Scene) -> None:
@@ -196,7 +196,7 @@ def test_strong_repairs_whole_after_a_write_that_found_all_there(scene: Scene) -
     scene.stores[scene.nodes.index(c)].records[ROW] = before  # as if it had missed n
     scene.cut(a, b)
     assert b"n" in scene.members(a, STRONG)
-    assert b"n" in (versions.members(scene.stores[scene.nodes.index(c)].records[ROW], scene.wall_ms) or ())
+    assert b"n" in (reading.members(scene.stores[scene.nodes.index(c)].records[ROW], scene.wall_ms) or ())
 
 
 def test_a_delta_that_comes_to_who_holds_nothing_is_kept_as_a_part(scene: Scene) -> None:
@@ -227,7 +227,7 @@ def test_an_owner_that_missed_something_catches_up_while_writes_go_on(scene: Sce
         widest = max(widest, len(held.cloud))
     assert isinstance(held, rows.IndexedCollection) and not held.cloud
     assert widest < 80
-    assert b"missed" in (versions.members(held, scene.wall_ms) or ())
+    assert b"missed" in (reading.members(held, scene.wall_ms) or ())
 
 
 def test_hints_bring_what_was_missed_of_a_large_collection(scene: Scene) -> None:
@@ -307,7 +307,7 @@ def test_an_owner_without_hints_gets_only_the_ranges_in_which_it_differs(scene: 
     for store, record in zip(stores, (expected, behind, expected), strict=True):
         store.records[ROW] = record
     scene.cost()
-    assert scene.members(b) == set(versions.members(expected, 0))
+    assert scene.members(b) == set(reading.members(expected, 0))
     sent, _ = scene.cost()
     assert stores[1].records[ROW] == expected and sent < expected.encoded_size / 40
 
@@ -322,7 +322,7 @@ def test_a_large_collection_is_explained_in_a_few_words(scene: Scene) -> None:
     a.explain(b"k", told.append)
     scene.run()
     assert isinstance(told[0], Explanation)
-    shown = [versions.value_of(copy.record, scene.wall_ms) for copy in told[0].copies]
+    shown = [reading.value_of(copy.record, scene.wall_ms) for copy in told[0].copies]
     assert sorted(shown, key=str) == [b"a set of 3,001", b"a set of 3,002", b"a set of 3,002"]
 
 

@@ -10,7 +10,7 @@ from tests.server.fake import Connection, FakeNode
 from tests.server.real_node import RealConnection
 
 from ringwise.core.data.merging.dots import DotSource
-from ringwise.core.data.merging.versions import visible_version
+from ringwise.core.data.merging.reading import visible_version
 from ringwise.core.errors import DisksFull
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations import saved_values

@@ -8,7 +8,7 @@ from tests.core.replacing import LIVE
 from tests.core.transcript import Scene
 
 from ringwise.core.consistency import LINEARIZABLE, QUORUM, STRONG, level_named
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.errors import Busy, NoMajority, QuorumNotReached
 from ringwise.core.fibers import Future
 from ringwise.core.hybrid_clock import stamp_at
@@ -70,7 +70,7 @@ def start(scene, name, *steps, level=QUORUM):
 def results(scene, heard):
     """Returns the value after each step that was answered, or the type of its failure."""
     return [
-        versions.value_of(detail[1], scene.wall_ms) if outcome == "updated" else type(detail)
+        reading.value_of(detail[1], scene.wall_ms) if outcome == "updated" else type(detail)
         for outcome, detail in heard.outcomes.values()
     ]
 

@@ -13,7 +13,7 @@ from tests.core.nodes import Cluster, Heard
 
 from ringwise.core.consistency import ALL, QUORUM, Level
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.record import encoded
 from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.peers.chunks import decode_chunk
@@ -78,12 +78,12 @@ def shown(cluster: Cluster, number: int) -> dict[bytes, object]:
 
 def in_record(record: bytes, now: int) -> object:
     """The members, fields, scores or value that it shows."""
-    if members := versions.members(record, now):
+    if members := reading.members(record, now):
         return sorted(members)
-    if found := versions.fields(record, now) or versions.scores(record, now):
+    if found := reading.fields(record, now) or reading.scores(record, now):
         return dict(found)
-    present = versions.visible_version(record, now)
-    return versions.value_of(record, now) if present is not None and versions.is_plain(present) else None
+    present = reading.visible_version(record, now)
+    return reading.value_of(record, now) if present is not None and reading.is_plain(present) else None
 
 
 def checksums(cluster: Cluster, number: int) -> dict[bytes, bytes]:
@@ -141,7 +141,7 @@ def test_an_update_that_is_too_large_fails_alone() -> None:
 def test_each_writer_gets_its_own_result() -> None:
     cluster, heard, _ = played([[("incr", b"1", 0)] * 20])
     after = [heard.outcomes[index][1] for index in range(20)]
-    assert [versions.value_of(pair[1], cluster.wall_ms) for pair in after if isinstance(pair, tuple)] == [
+    assert [reading.value_of(pair[1], cluster.wall_ms) for pair in after if isinstance(pair, tuple)] == [
         b"%d" % (number + 1) for number in range(20)
     ]
 
@@ -174,7 +174,7 @@ def test_a_removal_that_finds_nothing_brings_that_to_all_owners() -> None:
     assert [outcome for outcome, _ in replies(heard)] == ["updated"] * 4
     for store in cluster.stores:
         (record,) = store.records.values()
-        assert b"m00000" not in (versions.members(record, cluster.wall_ms) or ())
+        assert b"m00000" not in (reading.members(record, cluster.wall_ms) or ())
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from ringwise.core.consistency import LINEARIZABLE, QUORUM
 from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import storage_key
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Abandoned, Overloaded, RecordDamaged, Refused
 from ringwise.core.local.locked_groups import lock_name
@@ -221,7 +221,7 @@ def test_the_outcome_of_a_step_shows_a_value_until_its_expiry_is_agreed(name, le
     scene.node(name).update(KEY, "read", (), level, heard, 0)
     scene.run()
     _, (_, after) = heard.outcomes[0]
-    assert versions.value_of(after, scene.wall_ms + 30) == b"v"
+    assert reading.value_of(after, scene.wall_ms + 30) == b"v"
 
 
 # -- steps that only read
@@ -278,7 +278,7 @@ def test_a_mistake_in_one_step_does_not_cost_the_others(scene):
     assert play(scene, "tick 0", "b> GET k") == ["b< 3"]
     assert [outcome for outcome, _ in heard.outcomes.values()] == ["updated", "failed", "updated"]
     assert type(heard.outcomes[1][1]) is Refused
-    assert [versions.value_of(record, scene.wall_ms) for record in heard.outcomes[2][1]] == [b"1", b"3"]
+    assert [reading.value_of(record, scene.wall_ms) for record in heard.outcomes[2][1]] == [b"1", b"3"]
 
 
 @pytest.mark.parametrize("is_repaired", [False, True])

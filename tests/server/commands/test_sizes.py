@@ -10,7 +10,7 @@ from tests.server.fake import Connection, request
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import QUORUM
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.errors import SiblingsTooLarge
 from ringwise.core.peers.window import PAUSE_RUNS
 from ringwise.wire.replies import bulk
@@ -84,7 +84,7 @@ def test_a_write_adds_no_sibling_beyond_the_limit_but_may_replace_or_delete():
     assert isinstance(write(b"c" * 10_000, Context()), SiblingsTooLarge)
     assert [each.value[:1] for each in versions.values(cluster.stores[0].records.popitem()[1])] == [b"a", b"b"]
     merged = write(b"d" * 30_000, versions.context_of(both))
-    assert versions.value_of(merged, 0) == b"d" * 30_000
+    assert reading.value_of(merged, 0) == b"d" * 30_000
     assert len(versions.living_versions(write(b"", Context(), tombstone=True))) == 2
 
 

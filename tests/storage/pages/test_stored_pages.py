@@ -13,7 +13,7 @@ from tests.storage.pages.paged_store import PagedStore
 
 from ringwise.core.data.collections.head import is_head
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, indexed_if_large
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.merging.long_join import chunks_of_join
@@ -189,7 +189,7 @@ def test_a_state_from_before_several_flushes_can_become_the_record(paged):
 def test_a_command_reads_and_writes_only_the_paths_to_its_members(paged):
     fill(paged, 6_000)
     paged.crash()
-    pages, reader, scores = paged.stored_pages(), paged.engine.pages, versions.scores(paged.find(), 0)
+    pages, reader, scores = paged.stored_pages(), paged.engine.pages, reading.scores(paged.find(), 0)
     assert (len(scores), reader.reads) == (6_000, 0) and pages > 200
     assert scores[b"m77"] == 77 and reader.reads == 2
     assert rank_of(ranked(scores), (4000.0, b"m4000")) == 4000 and reader.reads == 4
@@ -218,7 +218,7 @@ def test_expiry_reads_no_page(paged):
     paged.flush()
     paged.crash()
     paged.wall_ms += 20
-    assert lifetime(paged.find()).ends_ms == paged.wall_ms - 10 and versions.is_dead(paged.find(), paged.wall_ms)
+    assert lifetime(paged.find()).ends_ms == paged.wall_ms - 10 and reading.is_dead(paged.find(), paged.wall_ms)
     assert paged.apply(lists.list_push, LIMIT, True, True, b"new") == 1
     assert list(elements(paged.find(), paged.wall_ms)) == [b"new"] and paged.engine.pages.reads == 0
 
@@ -239,7 +239,7 @@ def test_nothing_is_in_pages_before_the_format_has_risen_and_then_a_read_convert
     paged.crash()
     paged.find()
     paged.flush()
-    assert is_head(paged.row()) and len(versions.scores(paged.find(), 0)) == 3_000
+    assert is_head(paged.row()) and len(reading.scores(paged.find(), 0)) == 3_000
 
 
 @pytest.mark.parametrize("paged", ["btree"], indirect=True)
@@ -284,4 +284,4 @@ def test_a_join_that_ends_many_members_and_leaves_many_is_staged_part_by_part(pa
             state, staged = paged.staged(part(state)), staged + 1
         paged.put(state)
         paged.crash()
-        assert staged > 3 and set(versions.fields(paged.find(), paged.wall_ms)) == {b"new%d" % at for at in range(150)}
+        assert staged > 3 and set(reading.fields(paged.find(), paged.wall_ms)) == {b"new%d" % at for at in range(150)}

@@ -41,7 +41,7 @@ from ringwise.core.data.keys import (
     first_incarnation,
     position_of,
 )
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.record import Sibling
 from ringwise.core.errors import DisksFull, NoSuchBucket, OverQuota
 
@@ -138,7 +138,7 @@ class Bucket:
 
         These are all siblings. If the bucket's policy is `lww` (last write wins), only the newest sibling is returned.
         """
-        return (versions.latest if self.last_wins else versions.siblings)(record, wall_ms)
+        return (reading.latest if self.last_wins else reading.siblings)(record, wall_ms)
 
     @property
     def last_wins(self) -> bool:

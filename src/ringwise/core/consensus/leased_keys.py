@@ -22,7 +22,7 @@ from ringwise.core.consensus.write_barrier import ROOM, WriteBarriers
 from ringwise.core.consistency import MAJORITY, Level, level_named, with_sync
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import agreed, versions
 from ringwise.core.data.merging.linearizable import is_linearizable, needs_settling
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.hybrid_clock import stamp_at
@@ -302,7 +302,7 @@ class LeasedKeys:
         tombstone = self._dots.write(
             b"", structs.replace(DELETE_KEY, context=Context(stamp=working_copy.evicted_stamp)), 0
         )
-        tombstone = versions.with_linearizable_flag(tombstone) if is_linearizable(record) else tombstone
+        tombstone = agreed.with_linearizable_flag(tombstone) if is_linearizable(record) else tombstone
         return versions.merge(record, tombstone) if record else tombstone
 
     def evicted_upto(self, queue: KeyQueue) -> int:

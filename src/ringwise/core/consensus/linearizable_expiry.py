@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import expiries, versions
 from ringwise.core.data.merging.field_times import needs_agreement
 from ringwise.core.data.record import FORM_AT, ROWS
 from ringwise.core.data.types.or_set import agreed_time
@@ -19,9 +19,9 @@ def certain_ms(now: TurnClock, state: bytes) -> int:
     was set before the correction, or if the record is a hash with expiring fields. `now.slowest_ms`, by contrast, always
     allows for it.
     """
-    if state and state[FORM_AT] == ROWS and (expiring := versions.expiring_hash(state)) is not None:
+    if state and state[FORM_AT] == ROWS and (expiring := expiries.expiring_hash(state)) is not None:
         return max(now.slowest_ms, agreed_time(expiring.others))
-    if not now.slow_clocks or versions.has_no_expiry(state):
+    if not now.slow_clocks or expiries.has_no_expiry(state):
         return now.certain_ms
     stamps = [each.stamp for each in versions.living_versions(state) if each.expiry_ms]
     return now.wall_ms - now.lag_ms(wall_of(max(stamps, default=0)))
@@ -31,4 +31,4 @@ def is_due(state: bytes, at_ms: int) -> bool:
     """Returns whether the value or a field of the linearizable record `state` has expired by `at_ms`, and still has to be
     removed by an update. It may raise PageUnreadable.
     """
-    return not versions.has_no_expiry(state) and (has_expired(state, at_ms) or needs_agreement(state, at_ms))
+    return not expiries.has_no_expiry(state) and (has_expired(state, at_ms) or needs_agreement(state, at_ms))

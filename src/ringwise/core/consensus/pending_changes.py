@@ -7,7 +7,7 @@ from typing import NamedTuple
 from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_sync import has_all, is_stub
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import shadowing, versions
 from ringwise.core.data.merging.linearizable import is_linearizable, refuses
 from ringwise.core.data.merging.validation import is_state, is_state_or_delta
 from ringwise.core.data.record import head_of
@@ -70,7 +70,7 @@ def _has_passed(change: bytes, record: bytes) -> bool:
     """Returns whether `change`, which an earlier leaseholder has left unfinished, is concurrent with the value in `record`.
     That is so if the change has not seen the value, and the record does not include the change yet.
     """
-    if deltas.is_delta(change) and versions.is_hidden(record, record):  # an earlier race has left that value
+    if deltas.is_delta(change) and shadowing.is_hidden(record, record):  # an earlier race has left that value
         return False
     if not is_state_or_delta(change) or (value := versions.newest(head_of(record))) is None:
         return False

@@ -6,7 +6,7 @@ from ringwise.core.consensus.leased_key import LeasedKey
 from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.differences import bridge
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.field_times import revives_field
 from ringwise.core.data.merging.lifetime import NEVER, Lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, head_of, size_of
@@ -31,7 +31,7 @@ def is_same_record(record: bytes | None, other: bytes) -> bool:
 
 
 def exists(record: bytes, wall_ms: int) -> bool:
-    return versions.visible_version(head_of(record), wall_ms) is not None
+    return reading.visible_version(head_of(record), wall_ms) is not None
 
 
 def small_row(leased_key: LeasedKey, after: bytes) -> Row | None:

@@ -10,7 +10,7 @@
 
 * **Plain** is what an ordinary `SET` leaves: one live value without expiry, type, flags, cloud or world, whose dot is the last
   one of its actor, and a vector of 1 to 255 actors. The dot is also the vector's entry of this actor, so it is written once.
-  The hot functions of `versions` and `dots` work on slices of these bytes.
+  The hot functions of merging/ work on slices of these bytes.
 * **Rows** is a record with members of a set or fields of a hash. Its checksum is the XOR of the hash of its head (vector, cloud,
   world, partial) and the hashes of all siblings. So a change of one member does not have to hash the others (V4).
 * **Paged** is a long string that was changed in parts (large_string.py).

@@ -18,9 +18,9 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import key_of
+from ringwise.core.data.merging.expiries import expiring_hash
 from ringwise.core.data.merging.field_times import Expired, expiries_around
 from ringwise.core.data.merging.lifetime import NEVER
-from ringwise.core.data.merging.versions import expiring_hash
 from ringwise.core.errors import Failure
 from ringwise.core.events.expiries import Expiry, ExpiryEvents, bucket_of
 from ringwise.core.events.expiry_reads import ExpiryReads

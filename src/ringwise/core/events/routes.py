@@ -20,7 +20,8 @@ from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging.context_writes import survivor
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.merging.linearizable import is_linearizable
-from ringwise.core.data.merging.versions import Write, visible_version
+from ringwise.core.data.merging.reading import visible_version
+from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling, head_of
 from ringwise.core.events.audience import Audience
 from ringwise.core.events.kinds import DEL, EXPIRE, KINDS, NEW, OF_OPERATIONS, Look

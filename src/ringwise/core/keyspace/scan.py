@@ -33,7 +33,7 @@ from ringwise.core.cluster.forming import Forming
 from ringwise.core.consistency import Level
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import POSITION_BITS
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.merging.outline import outline
 from ringwise.core.data.record import head_of, size_of, state_of
 from ringwise.core.errors import Failure, ReadNotAnswered
@@ -343,7 +343,7 @@ class _PageReader:
         for _, key in batch:
             if key in self._alive:
                 self._found.append((key, b""))
-            elif versions.visible_version(head_of(record := next(records)), wall_ms) is not None:
+            elif reading.visible_version(head_of(record := next(records)), wall_ms) is not None:
                 self._found.append((key, record))
             elif reads.sloppy:
                 # Owners have gone since they named the key, and the one that is left may have missed it.

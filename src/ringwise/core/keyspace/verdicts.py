@@ -20,7 +20,7 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.data.collections.indexed_collection import may_be_large_collection
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import POSITION_BITS
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, GENERAL, PLAIN, head_of
 from ringwise.core.peers.messages import NodeId, ScanReply
@@ -48,10 +48,10 @@ def verdict_on(wall_ms: int, record: bytes | None) -> bytes:
     if may_be_large_collection(record) or versions.is_partial(record):
         return _UNJUDGED
     if is_linearizable(record):  # Only a deletion needs no clock, such as the release of a lock.
-        is_deleted = form == GENERAL and versions.visible_version(record, 0) is None
+        is_deleted = form == GENERAL and reading.visible_version(record, 0) is None
         return _DEAD + record[:CHECKSUM_BYTES] if is_deleted else _UNJUDGED
     try:
-        is_dead = versions.visible_version(head_of(record), wall_ms) is None
+        is_dead = reading.visible_version(head_of(record), wall_ms) is None
     except PageUnreadable:
         return _UNJUDGED
     return (_DEAD if is_dead else _ALIVE) + record[:CHECKSUM_BYTES]

@@ -6,7 +6,7 @@ their key linearizable (R7).
 
 from __future__ import annotations
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.operations.hashes import hash_set
 from ringwise.core.operations.strings import delete, set_
 from ringwise.core.operations.working_copy import NX, XX, WorkingCopy
@@ -48,5 +48,5 @@ def delete_if(working_copy: WorkingCopy, condition: int, expected: bytes) -> boo
 
 
 def hash_set_new(working_copy: WorkingCopy, bytes_max: int, field: bytes, value: bytes) -> bool:
-    is_new = field not in (versions.fields(working_copy.record, working_copy.wall_ms) or ())
+    is_new = field not in (reading.fields(working_copy.record, working_copy.wall_ms) or ())
     return is_new and bool(hash_set(working_copy, bytes_max, field, value))

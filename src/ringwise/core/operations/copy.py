@@ -22,7 +22,7 @@ from ringwise.core.data.collections.collection_sync import RECORD_BYTES_MAX
 from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.rows import sorted_in_runs
 from ringwise.core.data.collections.sifting import Seen, all_versions, sift
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import contexts, reading, versions
 from ringwise.core.data.merging.versions import Write, unseen
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types import or_map as maps
@@ -65,7 +65,7 @@ def copied_values(record: bytes, version: Sibling, wall_ms: int) -> list[bytes]:
     function lets other work run from time to time (B6).
     """
     if version.content_type == sets.MEMBER:
-        return [name for (name,) in _in_order(zip(versions.members(record, wall_ms) or ()))]
+        return [name for (name,) in _in_order(zip(reading.members(record, wall_ms) or ()))]
     if version.content_type == HASH.entry:
         return _copied_fields(record, wall_ms)
     if version.content_type == LIST.entry:
@@ -73,9 +73,9 @@ def copied_values(record: bytes, version: Sibling, wall_ms: int) -> list[bytes]:
     if version.content_type == STREAM.entry:
         return copied_rows(stream) if (stream := stream_in(record, wall_ms)) else []
     if version.content_type == SORTED.entry:
-        scores = _in_order((versions.scores(record, wall_ms) or {}).items())
+        scores = _in_order((reading.scores(record, wall_ms) or {}).items())
         return [part for name, score in scores for part in (name, maps.score_bytes(score))]
-    return [versions.hyperloglog_value(record, wall_ms) or b"" if version.content_type == ESTIMATE else version.value]
+    return [reading.hyperloglog_value(record, wall_ms) or b"" if version.content_type == ESTIMATE else version.value]
 
 
 def copied_entries(record: bytes, wall_ms: int) -> list[bytes]:
@@ -90,7 +90,7 @@ def _copied_fields(record: bytes, wall_ms: int) -> list[bytes]:
     """Returns the fields and values of a hash as a flat list of pairs. If some fields expire, one more item follows, which
     encodes their names and expiries.
     """
-    fields = versions.fields_in(HASH, record, wall_ms)
+    fields = reading.fields_in(HASH, record, wall_ms)
     pairs = [part for pair in _in_order(fields.values().items()) for part in pair]
     names = paced(pairs[::2]) if fields.last_expiry_ms() else ()
     expiries = [(name, expiry_ms) for name in names if (expiry_ms := fields.of(name).expiry_ms)]
@@ -166,10 +166,10 @@ def forget(working_copy: WorkingCopy, context: bytes) -> None:
     state = as_indexed(working_copy.record)
     if len(later) == len(siblings) and (state is None or sift(state, Seen.by(seen)) == ([], False)):
         return
-    if any(is_value(each) and versions.is_live(each, working_copy.wall_ms) for each in later):
+    if any(is_value(each) and reading.is_live(each, working_copy.wall_ms) for each in later):
         tombstones = [each for each in siblings if each.content_type == sets.MEMBER_TOMBSTONE]
         cut = sets.tombstone_value(tombstones)
-        working_copy.write(Write(cut, sets.MEMBER_TOMBSTONE, context=versions.context_with_versions(seen, tombstones)))
+        working_copy.write(Write(cut, sets.MEMBER_TOMBSTONE, context=contexts.context_with_versions(seen, tombstones)))
     else:
         working_copy.write(Write(b"", tombstone=True, context=seen))
 

@@ -9,7 +9,7 @@ from ringwise.core.data.collections.building import Batch, Source
 from ringwise.core.data.collections.pages import Snapshot
 from ringwise.core.data.collections.rows import Rows, decode_row, entry_in, position_of
 from ringwise.core.data.collections.tree import Tree
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.record import Dot, Sibling, order
 from ringwise.core.data.types import stream_rows
 from ringwise.core.data.types.or_list import EDITED, Elements, elements
@@ -43,7 +43,7 @@ def _as_tree(by_name: Mapping[bytes, Sequence[Sibling]]) -> Tree:
 class _Set(Source):
     def __init__(self, role: str, record: bytes, wall_ms: int) -> None:
         super().__init__(role, record)
-        self._members = versions.members_in(record, wall_ms)
+        self._members = reading.members_in(record, wall_ms)
 
     @cached_property
     def rows(self) -> Tree:
@@ -59,7 +59,7 @@ class _Fields(Source):
 
     def __init__(self, role: str, record: bytes, wall_ms: int) -> None:
         super().__init__(role, record)
-        self._fields = versions.fields_in(KINDS[role], record, wall_ms)
+        self._fields = reading.fields_in(KINDS[role], record, wall_ms)
         self.cut = self._fields.cut
         if role == SORTED.entry and isinstance(index := self._fields.in_order, Tree):
             self.derived = index

@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from ringwise.core.data import record as records
 from ringwise.core.data.collections.collection_changes import covering
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import increments, reading, versions
 from ringwise.core.data.record import FORM_AT, GENERAL, Sibling
 from ringwise.core.data.types import hyperloglog
 from ringwise.core.data.types.counter import (
@@ -119,7 +119,7 @@ def increment_once(working_copy: WorkingCopy, amount: int, session: bytes, count
     """
     actor = session_actor(session)
     record = working_copy.record
-    last = versions.last_counter(record, actor)
+    last = increments.last_counter(record, actor)
     if counter <= last:
         return True
     if counter > last + 1:
@@ -134,7 +134,7 @@ def increment_once(working_copy: WorkingCopy, amount: int, session: bytes, count
     origin = working_copy.origin(actor, value.base, value.contributions)
     stamp = stamp_above(versions.max_stamp(record), working_copy.stamp or working_copy.clock.issue())
     version = Sibling(actor, counter, stamp, 0, origin, CONTRIBUTION, False, value.tag + b"%d" % total)
-    working_copy.record = versions.with_session_version(record, version, covering(replaced))
+    working_copy.record = increments.with_session_version(record, version, covering(replaced))
     return False
 
 
@@ -144,7 +144,7 @@ def _number(working_copy: WorkingCopy) -> tuple[list[Sibling], VisibleValue]:
     """
     record = working_copy.record
     siblings = (
-        versions.beside_members(record) if record and record[FORM_AT] > GENERAL else records.unpack(record).siblings
+        reading.beside_members(record) if record and record[FORM_AT] > GENERAL else records.unpack(record).siblings
     )
     value = VisibleValue(siblings, working_copy.wall_ms)
     if not value.is_alone:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from itertools import islice
 from math import inf
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import expiries, reading
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.counter import collection_expiry
 from ringwise.core.data.types.or_map import FIELD_EXPIRY, HASH, entry_of, expiry_value
@@ -101,11 +101,11 @@ def drop_expired(working_copy: WorkingCopy, until_ms: int) -> bool:
 
     If all fields have expired, it removes none, because garbage collection removes the whole key.
     """
-    state = versions.expiring_hash(working_copy.record)
+    state = expiries.expiring_hash(working_copy.record)
     if state is None or state.expiries is None or not working_copy.exists():
         return False
     count = state.count_expired(min(until_ms, working_copy.wall_ms))
-    fields = versions.fields_in(HASH, state, working_copy.wall_ms)
+    fields = reading.fields_in(HASH, state, working_copy.wall_ms)
     due = islice(state.expiries.names_from(0), min(count, FIELDS_AT_ONCE))
     if not (gone := [each for name in due if not fields.of(name).exists for each in state.rows[name]]):
         return False
@@ -122,7 +122,7 @@ def end_with_last_field(working_copy: WorkingCopy) -> bool:
     Such a hash counts as absent. So a counter or a HyperLogLog that is created under the key must not inherit the hash's
     expiry.
     """
-    state = versions.expiring_hash(working_copy.record)
+    state = expiries.expiring_hash(working_copy.record)
     if state is None or not collection_expiry(state.others, working_copy.wall_ms):
         return False
     working_copy.expire(0)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.types import hyperloglog
 from ringwise.core.operations.field_expiry import end_with_last_field
 from ringwise.core.operations.working_copy import WorkingCopy
@@ -12,12 +12,12 @@ def estimate_add(working_copy: WorkingCopy, added: bytes) -> bool:
     """Merges the HyperLogLog `added` into the HyperLogLog that the key holds, and returns whether that has changed the key.
     The union is written as one version, which replaces the key's earlier values.
     """
-    present = versions.hyperloglog_value(working_copy.record, working_copy.wall_ms)
+    present = reading.hyperloglog_value(working_copy.record, working_copy.wall_ms)
     if present is not None and hyperloglog.covers(present, added):
         return False
     if present is None:
         end_with_last_field(working_copy)
     union = added if present is None else hyperloglog.union([present, added])
-    replaced = hyperloglog.replaced_versions(versions.beside_members(working_copy.record), working_copy.wall_ms)
+    replaced = hyperloglog.replaced_versions(reading.beside_members(working_copy.record), working_copy.wall_ms)
     working_copy.write_each([(hyperloglog.ESTIMATE, union)], replaced)
     return True

@@ -22,7 +22,8 @@ from ringwise.core.data.collections.head import is_inline
 from ringwise.core.data.collections.indexed_collection import as_indexed, type_of
 from ringwise.core.data.collections.sifting import all_versions
 from ringwise.core.data.collections.totals import Totals
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import removals, versions
+from ringwise.core.data.merging.agreed import with_linearizable_flag
 from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_set_aside
 from ringwise.core.data.record import Sibling, is_row
 from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, age_key, base_tag, is_value, newest_of, register_of
@@ -58,7 +59,7 @@ def _with_late_in_pages(state: bytes, late: bytes) -> bytes:
     collection in memory.
     """
     merged = versions.merge(
-        state, versions.with_linearizable_flag(late) if has_linearizable_flag(state) and is_set_aside(late) else late
+        state, with_linearizable_flag(late) if has_linearizable_flag(state) and is_set_aside(late) else late
     )
     value = newest_of(versions.living_versions(merged))
     if value is not None and (large := as_indexed(merged)) is not None:
@@ -172,5 +173,5 @@ def drop_removed(working_copy: WorkingCopy, *pairs: bytes) -> None:
     increment can still arrive (V8).
     """
     digests = zip(pairs[::2], pairs[1::2], strict=True)
-    if names := [name for name, digest in digests if versions.digest_of_member(working_copy.record, name) == digest]:
-        working_copy.record = versions.without_members(working_copy.record, names)
+    if names := [name for name, digest in digests if removals.digest_of_member(working_copy.record, name) == digest]:
+        working_copy.record = removals.without_members(working_copy.record, names)

@@ -10,7 +10,8 @@ from msgspec import structs
 
 from ringwise.core.data import record as records
 from ringwise.core.data.ballots import NO_BALLOT
-from ringwise.core.data.merging import register, versions
+from ringwise.core.data.merging import expiries, reading, register, versions
+from ringwise.core.data.merging.agreed import with_linearizable_flag
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.field_times import needs_agreement, with_agreed_time
 from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_set_aside
@@ -22,7 +23,7 @@ from ringwise.core.operations.working_copy import WorkingCopy
 
 def has_expired(state: bytes, at_ms: int) -> bool:
     head = records.head_of(state)
-    return versions.visible_version(head, at_ms) is None and versions.visible_version(head, 0) is not None
+    return reading.visible_version(head, at_ms) is None and reading.visible_version(head, 0) is not None
 
 
 def ended(state: bytes, dots: DotSource) -> bytes:
@@ -41,7 +42,7 @@ def without_expired(state: bytes, at_ms: int, dots: DotSource) -> bytes:
     An expired key gets a tombstone. A hash with expired fields stores the time up to which its fields count as expired.
     """
     # hot path
-    if versions.has_no_expiry(state):
+    if expiries.has_no_expiry(state):
         return state
     if has_expired(state, at_ms):
         return ended(state, dots)
@@ -59,7 +60,7 @@ def mark(working_copy: WorkingCopy) -> None:
         state = (
             without_expired(record, working_copy.now_ms, working_copy.dots) if record else ended(b"", working_copy.dots)
         )
-        working_copy.record = versions.with_linearizable_flag(state)
+        working_copy.record = with_linearizable_flag(state)
 
 
 def merge_counted(answers: Sequence[bytes], owners: int) -> bytes:
@@ -107,4 +108,4 @@ def with_flag(record: bytes, dots: DotSource) -> bytes:
     """
     if not register.is_register(record):
         return record
-    return versions.with_linearizable_flag(state_of(record) or ended(b"", dots))
+    return with_linearizable_flag(state_of(record) or ended(b"", dots))

@@ -14,7 +14,7 @@ from enum import IntEnum
 from msgspec import msgpack
 
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import contexts, reading
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.types.or_map import LIST
 from ringwise.core.errors import ContextOvertaken
@@ -45,7 +45,7 @@ def load_strings(working_copy: WorkingCopy, expected: bytes, sessions: bytes, si
     ContextOvertaken if the key was written since the causal context `expected` was read.
     """
     _check_unchanged(working_copy, expected)
-    replaced = versions.context_with_record(Context.parse(sessions), working_copy.record) if sessions else None
+    replaced = contexts.context_with_record(Context.parse(sessions), working_copy.record) if sessions else None
     for sibling in reversed(_decode_siblings(siblings)[: 1 if working_copy.is_linearizable else None]):
         working_copy.write(Write(*sibling, context=replaced))
         replaced = Context()
@@ -144,7 +144,7 @@ def judge(record: bytes, wall_ms: int, role: str, count: int, digest: bytes, rep
     `role` names the saved collection's type. `count` and `digest` are its number of members and its hash, as `fingerprint`
     computes them. A different present value is overwritten only with `replaces`.
     """
-    shown = versions.visible_version(record, wall_ms)
+    shown = reading.visible_version(record, wall_ms)
     if shown is None:
         return Verdict.WRITTEN
     if role_of(shown) == role and fingerprint(record, shown, wall_ms, count) == (count, digest):
@@ -170,5 +170,5 @@ def _check_unchanged(working_copy: WorkingCopy, expected: bytes) -> None:
     An absent key always passes. It has no value to lose, and its replicas may have different tombstones, which would look
     like writes.
     """
-    if expected and working_copy.exists() and versions.is_overtaken(Context.parse(expected), working_copy.record):
+    if expected and working_copy.exists() and contexts.is_overtaken(Context.parse(expected), working_copy.record):
         raise ContextOvertaken

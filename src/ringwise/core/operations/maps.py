@@ -11,7 +11,7 @@ from functools import cache
 
 from ringwise.core.data.collections.collection_sync import RECORD_BYTES_MAX
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.types.or_map import (
     Field,
     Fields,
@@ -40,12 +40,12 @@ def fields_of(kind: Kind, working_copy: WorkingCopy, names: Sequence[bytes] = ()
         if record.kind is kind and (fields := Fields.of_rows(record, working_copy.wall_ms)) is not None:
             return fields
     elif names:
-        some = versions.versions_for(kind.entry, record, working_copy.wall_ms, tuple(map(pack_field, names)))
+        some = reading.versions_for(kind.entry, record, working_copy.wall_ms, tuple(map(pack_field, names)))
         if some is not None:
             return Fields(kind, some, working_copy.wall_ms)
-    if not versions.allows_type(kind.entry, record, working_copy.wall_ms):
+    if not reading.allows_type(kind.entry, record, working_copy.wall_ms):
         raise WrongType
-    return versions.fields_in(kind, record, working_copy.wall_ms)
+    return reading.fields_in(kind, record, working_copy.wall_ms)
 
 
 @cache

@@ -18,7 +18,7 @@ from math import isnan
 from msgspec import msgpack
 
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types import hyperloglog, stream_rows
@@ -167,7 +167,7 @@ def _adds_up(working_copy: WorkingCopy, part: SavedPart, shown: Sibling | None) 
 
 
 def _counter_in(working_copy: WorkingCopy) -> VisibleValue:
-    return VisibleValue(versions.beside_members(working_copy.record), working_copy.wall_ms)
+    return VisibleValue(reading.beside_members(working_copy.record), working_copy.wall_ms)
 
 
 def _add_to_counter(working_copy: WorkingCopy, saved: Member, sessions: bytes) -> None:

@@ -15,7 +15,7 @@ from msgspec import Meta, Struct, msgpack
 from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types import stream_rows
 from ringwise.core.data.types.counter import VisibleValue, is_session, number_of
@@ -96,7 +96,7 @@ def parts_of(record: bytes, shown: Sibling, wall_ms: int) -> Iterator[SavedPart]
     """
     role = role_of(shown)
     if role == STRING:
-        siblings = saved_siblings(versions.siblings(record, wall_ms))
+        siblings = saved_siblings(reading.siblings(record, wall_ms))
         yield SavedPart(role, shown.expiry_ms, _as_number(record, shown, wall_ms), siblings, sessions_in(record))
         return
     # The groups of a stream are in each part, because they tell which of its entries were delivered.
@@ -168,7 +168,7 @@ def _as_number(record: bytes, shown: Sibling, wall_ms: int) -> list[Member]:
         number_of(shown.value)
     except NotANumber:
         return []
-    value = VisibleValue(versions.beside_members(record), wall_ms)
+    value = VisibleValue(reading.beside_members(record), wall_ms)
     base = None if value.base is None or value.base.tombstone else value.base
     return [Member(b"", shown.value, 0, _origins(base, value.contributions), base is None)]
 
@@ -184,9 +184,9 @@ def _members_of(record: bytes, role: str, wall_ms: int) -> Iterator[Member]:
     member.
     """
     if role == ESTIMATE:
-        yield Member(b"", versions.hyperloglog_value(record, wall_ms) or b"")
+        yield Member(b"", reading.hyperloglog_value(record, wall_ms) or b"")
     elif role == MEMBER:
-        yield from map(Member, versions.members_in(record, wall_ms).by_name)
+        yield from map(Member, reading.members_in(record, wall_ms).by_name)
     elif role == LIST.entry:
         found = elements(record, wall_ms)
         for entry in found.each_entry() if found else ():
@@ -195,7 +195,7 @@ def _members_of(record: bytes, role: str, wall_ms: int) -> Iterator[Member]:
         stream = stream_in(record, wall_ms)
         yield from _rows_of(stream) if stream else ()
     else:
-        fields = versions.fields_in(KINDS[role], record, wall_ms)
+        fields = reading.fields_in(KINDS[role], record, wall_ms)
         for name, row in fields.by_name.items():
             field = Field(fields.kind, row, fields.cut, wall_ms)
             if field.exists:

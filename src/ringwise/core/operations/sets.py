@@ -7,7 +7,7 @@ from random import Random
 
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.selection import by_chance
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.types.or_set import MEMBER, MEMBER_TOMBSTONE, Members, deleted_below, tombstone_value
 from ringwise.core.errors import WrongType
 from ringwise.core.operations.long_change import AT_ONCE, in_parts
@@ -22,9 +22,9 @@ def _members(working_copy: WorkingCopy) -> Members:
     is_indexed_set = type(record) is IndexedCollection and record.content_type == MEMBER
     if is_indexed_set and (members := Members.of_rows(record, working_copy.wall_ms)) is not None:  # type: ignore[arg-type]
         return members
-    if not versions.allows_type(MEMBER, working_copy.record, working_copy.wall_ms):
+    if not reading.allows_type(MEMBER, working_copy.record, working_copy.wall_ms):
         raise WrongType
-    return versions.members_in(working_copy.record, working_copy.wall_ms)
+    return reading.members_in(working_copy.record, working_copy.wall_ms)
 
 
 def set_add(working_copy: WorkingCopy, bytes_max: int, *members: bytes) -> int:
@@ -36,7 +36,7 @@ def set_add(working_copy: WorkingCopy, bytes_max: int, *members: bytes) -> int:
     if type(pending := working_copy.sum) is RowWrites and pending.goes_on(MEMBER, members):
         present = pending.members
     else:
-        some = versions.versions_for(MEMBER, working_copy.record, working_copy.wall_ms, members)
+        some = reading.versions_for(MEMBER, working_copy.record, working_copy.wall_ms, members)
         present = _members(working_copy) if some is None else Members(some, working_copy.wall_ms)
     added = {member: (MEMBER, member) for member in members if member not in present.by_name}
     if added:

@@ -17,7 +17,7 @@ from msgspec import msgpack
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.collections.large import changed_members, changes_unseen_by
 from ringwise.core.data.collections.rows import position_of
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types import stream_rows
 from ringwise.core.data.types.counter import add, amount_text, decimal_of
@@ -67,7 +67,7 @@ def is_replaced(role: str, record: bytes, wall_ms: int) -> bool:
     """Returns whether a collection was deleted as a whole, or replaced by a value of another type. `record` is the stored
     state of its key, and `role` is the content type of its members.
     """
-    if (shown := versions.visible_version(record, wall_ms)) is not None:
+    if (shown := reading.visible_version(record, wall_ms)) is not None:
         return shown.content_type != role
     return any(each.tombstone for each in versions.living_versions(record))
 
@@ -77,11 +77,11 @@ def _lookup(role: str, record: bytes, wall_ms: int) -> _Lookup:
     sees of the member, or None if the member is absent. It returns equal results for a collection and a copy of it.
     """
     if role == MEMBER:
-        members = versions.members_in(record, wall_ms).by_name
+        members = reading.members_in(record, wall_ms).by_name
         return lambda name: Shown(b"") if name in members else None
     if role in (LIST.entry, STREAM.entry):
         return partial(_shown_by_row, _rows_in(role, record, wall_ms))
-    fields = versions.fields_in(KINDS[role], record, wall_ms)
+    fields = reading.fields_in(KINDS[role], record, wall_ms)
     return lambda name: _shown_by_field(fields.kind, fields.of(name))
 
 

@@ -6,7 +6,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import (
     CHECKSUM_BYTES,
@@ -42,11 +42,11 @@ _viewing_decoder = msgspec.msgpack.Decoder(tuple[msgspec.Raw, msgspec.Raw, list[
 
 
 def text_of(record: bytes, wall_ms: int) -> Text | None:
-    """Returns the string value in a key's stored record, or None if the key is absent. Unlike `versions.value_of`, it avoids
+    """Returns the string value in a key's stored record, or None if the key is absent. Unlike `reading.value_of`, it avoids
     copying a large value where it can, and returns a view that can be sliced.
     """
     if record and record[FORM_AT] == PAGED:
-        if versions.visible_version(head_of(record), wall_ms) is None:
+        if reading.visible_version(head_of(record), wall_ms) is None:
             return None
         return record.pages if isinstance(record, LargeString) else split_paged(record)[1]
     if len(record) > COPIED_BYTES_MAX and record[FORM_AT] == PLAIN:
@@ -56,7 +56,7 @@ def text_of(record: bytes, wall_ms: int) -> Text | None:
         if all(each.content_type == EXPIRY or is_value(each) for each in siblings):
             version = VisibleValue(siblings, wall_ms).version
             return None if version is None else version.value
-    return versions.value_of(record, wall_ms)
+    return reading.value_of(record, wall_ms)
 
 
 def append(working_copy: WorkingCopy, suffix: bytes, bytes_max: int) -> int:
@@ -84,7 +84,7 @@ def old_string(working_copy: WorkingCopy) -> tuple[Sibling | Write, bytes | Page
     a collection or a HyperLogLog.
     """
     large = as_large(working_copy.record)
-    old = working_copy.string() if large is None else versions.visible_version(large.head, working_copy.wall_ms)
+    old = working_copy.string() if large is None else reading.visible_version(large.head, working_copy.wall_ms)
     if old is None:
         return Write(b"", expiry_ms=working_copy.default_expiry_ms), b""
     if old.content_type == ESTIMATE:

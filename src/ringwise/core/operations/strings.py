@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import contexts, versions
 from ringwise.core.data.merging.context_writes import sparing_unseen
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import head_of, is_row
@@ -110,7 +110,7 @@ def put_unless_seen(
     if is_seen and version is None and is_collection:
         raise Busy("a collection was written at the same time")
     if not is_seen or is_collection or version not in (None, versions.newest(head)):
-        context = versions.context_with_record(Context([(actor, counter)]), working_copy.record)
+        context = contexts.context_with_record(Context([(actor, counter)]), working_copy.record)
         working_copy.write(Write(value, content_type.decode("ascii"), flags, expiry_ms, context=context))
 
 
@@ -145,7 +145,7 @@ def check_stamp(working_copy: WorkingCopy, context: Context) -> None:
 
 def _current_context(working_copy: WorkingCopy, token: bytes) -> Context:
     context = Context.parse(token)
-    if versions.is_overtaken(context, working_copy.record):
+    if contexts.is_overtaken(context, working_copy.record):
         raise ContextOvertaken
     check_stamp(working_copy, context)
     return context

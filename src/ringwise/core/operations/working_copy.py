@@ -15,7 +15,7 @@ from msgspec import Struct
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data import record as records
 from ringwise.core.data.collections.replaced_types import hidden_bytes
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import expiries, reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import FORM_AT, GENERAL, PLAIN, Sibling
@@ -107,19 +107,19 @@ class WorkingCopy(Struct, eq=False):
 
     def visible(self) -> Sibling | None:
         """Returns the version that a client sees of the key, of any type, or None if the key is absent."""
-        return versions.visible_version(self.record, self.wall_ms)
+        return reading.visible_version(self.record, self.wall_ms)
 
     def exists(self) -> bool:
         if (record := self.whole()) and record[FORM_AT] == PLAIN:
             return True
-        return versions.shows_anything(records.head_of(record), self.wall_ms)
+        return reading.shows_anything(records.head_of(record), self.wall_ms)
 
     def string(self) -> Sibling | None:
         """Returns the version that a client sees of the key, or None if the key is absent. Raises WrongType if the key holds
         a collection.
         """
         version = self.visible()
-        if version is not None and not versions.is_plain(version):
+        if version is not None and not reading.is_plain(version):
             raise WrongType
         return version
 
@@ -197,19 +197,19 @@ class WorkingCopy(Struct, eq=False):
     def expire(self, expiry_ms: int) -> None:
         """Sets the time at which the key expires, replacing any earlier setting (V7). With 0, the key never expires."""
         record = self.whole()
-        if replaced := versions.registers(record):
+        if replaced := expiries.expiry_versions(record):
             ahead = [
                 each
                 for each in replaced
                 if not has_expired(each.expiry_ms, self.wall_ms) or is_overruled(each, replaced)
             ]
-            if len(ahead) < len(replaced) and (shown := self.visible()) is not None and not versions.is_plain(shown):
+            if len(ahead) < len(replaced) and (shown := self.visible()) is not None and not reading.is_plain(shown):
                 replaced = ahead  # without a register that has passed, its members would be back
         origin = 0
         if record and record[FORM_AT] != PLAIN:
-            origin = versions.collection_origin(record, self.wall_ms)
+            origin = expiries.collection_origin(record, self.wall_ms)
             if record[FORM_AT] == GENERAL:
-                replaced = [*replaced, *versions.expired_siblings(record, self.wall_ms)]  # or they would live again
+                replaced = [*replaced, *expiries.expired_siblings(record, self.wall_ms)]  # or they would live again
         self._record = self.dots.replace_one(
             record, EXPIRY, b"", replaced, self.stamp or self.clock.issue(), origin, expiry_ms
         )

@@ -23,6 +23,7 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.collections.pages import Snapshot
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.copies import copy_merge
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.plain_records import are_plain, greatest_stamp
 from ringwise.core.data.record import CHECKSUM, Indexed, is_intact, is_ordinary_state, size_of
@@ -193,7 +194,7 @@ class Intake:
             state = wait(partial(self._catch_up.join, slot, row_key, record))
         else:
             self._clock.follow(versions.max_stamp(record), self._now.wall_ms)
-            merge = versions.copy_merge if self.is_new_owner else versions.merge
+            merge = copy_merge if self.is_new_owner else versions.merge
             state = self._shared.incoming.store(slot, row_key, local, record, merge)
         if state is not None and state != local:
             self._note_gain(1, size_of(state))

@@ -16,7 +16,7 @@ from typing import Protocol, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.outline import outline
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import CHECKSUM_BYTES, Sibling
@@ -101,7 +101,7 @@ class MergeFunctions:
 
         The reader gets `record` as it is if there is nothing to merge, or the function has recently failed on these siblings.
         """
-        siblings = versions.siblings(outline(record, self._now.wall_ms), self._now.wall_ms)
+        siblings = reading.siblings(outline(record, self._now.wall_ms), self._now.wall_ms)
         name = read.bucket.merge
         if len(siblings) < 2 or not name or any(each.content_type in SELF_MERGING_TYPES for each in siblings):
             read.show(record)

@@ -25,7 +25,7 @@ from ringwise.core.data.collections import collection_excerpts, collection_sync,
 from ringwise.core.data.collections import indexed_collection as rows
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, is_whole_slot
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import shadowing, versions
 from ringwise.core.data.merging.linearizable import (
     LINEARIZABLE_ACTOR,
     after_eviction,
@@ -376,11 +376,11 @@ class Replica:
         granter = self._granter
         overlapping = granter.overlapping_set(row_key)
         if reply is not None:
-            if not versions.is_hidden(overlapping, self._store.find(slot, row_key) or b""):
+            if not shadowing.is_hidden(overlapping, self._store.find(slot, row_key) or b""):
                 return
             reply.hidden.append((ordinal, overlapping))
         is_update = chunk.bases[ordinal] != UNKNOWN and granter.has_held_since_set(link.peer, row_key)
-        if is_update and not versions.is_hidden(overlapping, before):
+        if is_update and not shadowing.is_hidden(overlapping, before):
             granter.on_hidden_set(slot, row_key, overlapping, chunk.records[ordinal], message.span)
 
     def _write_patch(
@@ -395,7 +395,7 @@ class Replica:
             self._incoming.store(slot, row_key, local, state, successor)
         elif not patches.is_in(local, patch):
             return False
-        elif stamp := versions.shadowing_stamp(local, patches.head_in(patch)):
+        elif stamp := shadowing.shadowing_stamp(local, patches.head_in(patch)):
             reply.higher.append((ordinal, stamp))
         return True
 
@@ -502,10 +502,10 @@ class Replica:
                 return
         merge = self._merged_in_cache if is_memory_row(row_key) else self._merged
         state = self._incoming.store(slot, row_key, local, record, merge)
-        if state != record and (stamp := versions.shadowing_stamp(state, record)):
+        if state != record and (stamp := shadowing.shadowing_stamp(state, record)):
             reply.higher.append((ordinal, stamp))
             leaseholder = self._granter.leaseholder_of(row_key)
-            is_replaced = versions.is_replaced(record, state)
+            is_replaced = shadowing.is_replaced(record, state)
             is_replaced = is_replaced or has_found(self._shared.proposals, row_key, record, stamp)
             if leaseholder or is_replaced:
                 reply.contested.append(ordinal)
@@ -614,7 +614,7 @@ class Replica:
                 elif record[CHECKSUM] != digest[CHECKSUM]:
                     try:
                         difference = (
-                            versions.reply_for(record, digest)
+                            collection_sync.answer(record, digest)
                             if type(record) is bytes
                             else without_waiting(_difference, record, digest)
                         )
@@ -760,7 +760,7 @@ def _difference(record: bytes, digest: bytes) -> bytes | None:
     The result is fully encoded, so sending it needs no further disk read. Raises PageUnreadable if a disk page of the record
     is damaged.
     """
-    difference = versions.reply_for(record, digest)
+    difference = collection_sync.answer(record, digest)
     return difference and encoded(difference)
 
 

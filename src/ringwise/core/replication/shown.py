@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ringwise.core.data import record as records
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import agreed, expiries
 from ringwise.core.data.merging.outline import encode_outline, is_outline, whole_size_of
 from ringwise.core.errors import Failure
 from ringwise.core.sink import Sink
@@ -26,9 +26,9 @@ class Shown(Sink):
     _now: TurnClock
 
     def _shown(self, state: bytes) -> bytes:
-        if versions.has_no_expiry(state):
+        if expiries.has_no_expiry(state):
             return state
-        shown = versions.with_agreed_expiry(state, self._now.wall_ms + self._now.uncertainty_ms + SHOWN_MS)
+        shown = agreed.with_agreed_expiry(state, self._now.wall_ms + self._now.uncertainty_ms + SHOWN_MS)
         if shown is not state and is_outline(state):
             return encode_outline(records.unpack(shown), whole_size_of(state))
         return shown

@@ -29,7 +29,7 @@ from ringwise.core.data.collections.head import collection_in, has_pages
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, KEY_AT, key_of
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import expiries, reading, removals
 from ringwise.core.data.merging.linearizable import (
     ONLY_LINEARIZABLE_FLAG,
     after_collection,
@@ -142,7 +142,7 @@ class LocalTombstones:
             # hot path
             at_ms = since_ms - lag_ms if lag_ms and is_linearizable(record) else since_ms  # R7: on the slowest clock
             try:
-                return versions.is_dead(record, at_ms)
+                return reading.is_dead(record, at_ms)
             except PageUnreadable:
                 return False
 
@@ -171,7 +171,7 @@ class LocalTombstones:
         def accepts(record: bytes) -> bool:
             if is_dead(record):
                 return True
-            state = collection_in(record) or versions.with_removed_members(record) or versions.expiring_hash(record)
+            state = collection_in(record) or removals.with_removed_members(record) or expiries.expiring_hash(record)
             if state is not None:
                 living[record[:DIGEST_BYTES]] = state
             return state is not None
@@ -193,7 +193,7 @@ class LocalTombstones:
         gets the same error when it reads that page.
         """
         self._loader.read_pages(
-            lambda: list(starmap(versions.digest_of_member, members)), lambda _: then(), is_long=True
+            lambda: list(starmap(removals.digest_of_member, members)), lambda _: then(), is_long=True
         )
 
     def _in_parts(
@@ -315,9 +315,9 @@ class LocalTombstones:
                 self._loader.load(slot, row_key, partial(self._look_up, lookup, [ordinal]), lookup.finish_part)
             elif member is not None:
                 with suppress(PageUnreadable):  # neither the same nor absent
-                    if not (local := versions.digest_of_member(record, member)):
+                    if not (local := removals.digest_of_member(record, member)):
                         lookup.absent.append(ordinal)
-                    elif local == digest and (confirmed or versions.is_removed(record, member, self._dead_since_ms)):
+                    elif local == digest and (confirmed or removals.is_removed(record, member, self._dead_since_ms)):
                         lookup.same.append(ordinal)
             elif not (local := record[:DIGEST_BYTES]):
                 lookup.absent.append(ordinal)
@@ -392,7 +392,7 @@ class LocalTombstones:
                 cold.setdefault(row_key, []).append((row_key, digest, member))
             elif member is not None:
                 try:
-                    if versions.digest_of_member(record, member) == digest:
+                    if removals.digest_of_member(record, member) == digest:
                         members.setdefault(row_key, []).append(member)
                 except PageUnreadable:
                     continue  # as if this node had missed the drop
@@ -406,7 +406,7 @@ class LocalTombstones:
         self._journal.remove(gone)
         own = (record for slot, _, record in gone if self._topology.owners[slot][0] == self._peers.me)
         with suppress(PageUnreadable):  # it is only a metric
-            self.expired += sum(versions.visible_version(record, 0) is not None for record in own)
+            self.expired += sum(reading.visible_version(record, 0) is not None for record in own)
         for row_key, names in members.items():
             slot = slot_of_row(row_key)
             record = self._store.find(slot, row_key)
@@ -416,7 +416,7 @@ class LocalTombstones:
                 if needs_settling(record):
                     self._drop_by_step(slot, row_key, record, names)
                     continue
-                left = versions.without_members(record, names)
+                left = removals.without_members(record, names)
                 base = record[:DIGEST_BYTES]
                 self._journal.store(slot, row_key, base, left)
             except PageUnreadable:
@@ -452,7 +452,7 @@ class LocalTombstones:
         """
         bucket = self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big"))
         if bucket is not None and self._topology.owners[slot][0] == self._peers.me:
-            arguments = [part for name in names for part in (name, versions.digest_of_member(record, name))]
+            arguments = [part for name in names for part in (name, removals.digest_of_member(record, name))]
             self._linearizable.update(key_of(row_key), Step(DROP_REMOVED, arguments), NULL_SINK, 0, bucket)
 
     # -- questions of other nodes

@@ -15,7 +15,7 @@ from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import removals
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.tombstones.local_tombstones import DeadRecord
@@ -82,4 +82,4 @@ def _list_due(runs: dict[bytes, _Run], before: int, found: list[tuple[int, DeadR
         slot = slot_of_row(row_key)
         for name, stamp in state.removal_stamps(ranks.start, ranks.stop):
             if stamp < before:
-                found.append((slot, (row_key, versions.digest_of_member(state, name), name)))
+                found.append((slot, (row_key, removals.digest_of_member(state, name), name)))

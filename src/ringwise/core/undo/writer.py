@@ -19,7 +19,7 @@ from msgspec import msgpack
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import LINEARIZABLE, STRONG, Level
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.record import FORM_AT, PLAIN, Sibling, size_of, state_of
 from ringwise.core.data.types.or_map import LIST
 from ringwise.core.errors import Busy, DisksFull, Failure, KeyTooLong, OverQuota, Refused, ValueTooLong, WrongType
@@ -133,7 +133,7 @@ class KeyWriter:
         """Prepares the write of a saved key. Returns None if the key was deleted or has expired."""
         is_plain = record[FORM_AT] == PLAIN
         record = record if is_plain else indexed_if_large(state_of(record))
-        shown = versions.visible_version(record, wall_ms)
+        shown = reading.visible_version(record, wall_ms)
         if shown is None:
             return None
         if len(key) > self._config.key_bytes_max:
@@ -205,7 +205,7 @@ class KeyWriter:
         if saved.refusal:
             return Refused(saved.refusal)
         wall_ms = self._now.wall_ms
-        shown = self._compute(versions.visible_version, saved.record, wall_ms)
+        shown = self._compute(reading.visible_version, saved.record, wall_ms)
         if shown is None:
             return Verdict.EXPIRED
         if self._order.mode is Mode.MERGE:
@@ -239,7 +239,7 @@ class KeyWriter:
         present = self._job.wait(
             lambda then: self._means.reads.get(saved.key, self._level, Then(then, then), 0, bucket)
         )
-        if self._compute(versions.shows_anything, present, wall_ms):
+        if self._compute(reading.shows_anything, present, wall_ms):
             count, digest = self._compute(fingerprint, saved.record, shown, wall_ms)
             verdict = self._compute(judge, present, wall_ms, role, count, digest, replaces)
             if verdict != Verdict.WRITTEN:

@@ -18,7 +18,7 @@ from xxhash import xxh3_64_intdigest
 from ringwise.core import turn_end
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import expiries, reading
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.data.merging.linearizable import needs_settling
 from ringwise.core.data.record import state_of
@@ -135,8 +135,8 @@ class AwaitedKeys:
 
     def _count(self, state: bytes, role: str) -> int:
         wall_ms = self._now.wall_ms
-        is_there = state and versions.allows_type(role, state, wall_ms)
-        return versions.fields_in(KINDS[role], state, wall_ms).count if is_there else 0
+        is_there = state and reading.allows_type(role, state, wall_ms)
+        return reading.fields_in(KINDS[role], state, wall_ms).count if is_there else 0
 
     def wake(self) -> None:
         """Wakes the blocked commands, on this node and on others, whose keys have just changed and may now have something for
@@ -194,7 +194,7 @@ class AwaitedKeys:
         wanted = {line.role for _, line in lines}
         roles = {role for role in wanted if or_stream.has_wanted(state, wall_ms, role)}
         stirs = bool(lines) and (needs_settling(record) or or_stream.stream_in(state, wall_ms) is None)
-        if roles or stirs or (any(map(or_stream.is_for_group, wanted)) and versions.registers(state)):
+        if roles or stirs or (any(map(or_stream.is_for_group, wanted)) and expiries.expiry_versions(state)):
             self._unsettled[row_key] = None
         stirred = [(node, line._replace(ticket=STIRRED)) for node, line in lines if stirs and line.role not in roles]
         woken = {}
@@ -214,7 +214,7 @@ class AwaitedKeys:
         """
         if not lines:
             return []
-        if not (state := state_of(record)) or versions.visible_version(state, self._now.wall_ms) is None:
+        if not (state := state_of(record)) or reading.visible_version(state, self._now.wall_ms) is None:
             return [(node, line._replace(ticket=STIRRED)) for node, line in lines] if needs_settling(record) else []
         self._unsettled[row_key] = None
         roles = {role for role in {line.role for _, line in lines} if self._count(state, role)}

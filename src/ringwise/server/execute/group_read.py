@@ -6,7 +6,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from ringwise.core.consistency import Level
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import expiries
 from ringwise.core.data.merging.lifetime import Lifetime, lifetime
 from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.errors import Busy, Failure, NotHere
@@ -56,10 +56,10 @@ class _Reader(Struct, Sink, eq=False):
             self.sink.found(index, after)
         elif self._has_just_expired(life := lifetime(after)):  # a later step may have extended it in time
             read_as_step(self.node, self.key, self.level, self.sink, index, self.may_repeat)
-        elif life.fields_ms <= wall_ms and (state := versions.expiring_hash(after)) is not None:
+        elif life.fields_ms <= wall_ms and (state := expiries.expiring_hash(after)) is not None:
             # The same may hold for a field. Others may expire during each repetition, so this shows a moment before the step.
             moment_ms = min(wall_ms, max(self.began_ms, wall_of(state.totals.stamp)))
-            self.sink.found(index, after if state.fields_ms is not None else versions.with_fields_at(state, moment_ms))
+            self.sink.found(index, after if state.fields_ms is not None else expiries.with_fields_at(state, moment_ms))
         else:
             self.sink.found(index, after)
 

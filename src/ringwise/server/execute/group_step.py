@@ -13,6 +13,7 @@ from xxhash import xxh3_128_digest
 
 from ringwise.core.data.collections.large import is_large_collection
 from ringwise.core.data.merging import versions
+from ringwise.core.data.merging.agreed import with_agreed_fields
 from ringwise.core.data.merging.linearizable import ONLY_LINEARIZABLE_FLAG, is_linearizable
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import size_of
@@ -154,11 +155,7 @@ class GroupView(View):
 
     def read(self, key: bytes) -> bytes:
         record = self.working_copies.working_copy(key).record if can_be(self, key) else b""
-        return (
-            versions.with_agreed_fields(record)
-            if self.working_copies.is_linearizable and is_linearizable(record)
-            else record
-        )
+        return with_agreed_fields(record) if self.working_copies.is_linearizable and is_linearizable(record) else record
 
     def peek(self, key: bytes) -> bytes:
         record = self.read(key)

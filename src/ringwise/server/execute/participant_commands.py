@@ -9,7 +9,7 @@ from typing import Concatenate
 
 from msgspec import msgpack
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import agreed
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.outline import outline
 from ringwise.core.data.record import encoded, size_of
@@ -113,7 +113,7 @@ class ItemView(GroupView):
         # hot path
         record = super().read(key)
         is_flagged = self.working_copies.is_linearizable and is_linearizable(record)
-        return versions.with_agreed_expiry(record, self.now_ms) if is_flagged else record
+        return agreed.with_agreed_expiry(record, self.now_ms) if is_flagged else record
 
 
 def _operate(view: GroupView, key: bytes, name: str, kind: str, arguments: tuple[bytes | int, ...]) -> bytes:

@@ -20,9 +20,10 @@ from ringwise.core.consensus.intents import Placement
 from ringwise.core.consensus.step_records import exists
 from ringwise.core.consistency import QUORUM, without_fallbacks
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
+from ringwise.core.data.merging.agreed import with_agreed_expiry
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.outline import is_outline
-from ringwise.core.data.merging.versions import context_of, with_agreed_expiry
+from ringwise.core.data.merging.versions import context_of
 from ringwise.core.errors import Busy, OverLimit
 from ringwise.core.fibers import wait
 from ringwise.core.operations import lists

@@ -18,7 +18,7 @@ from typing import Any, ClassVar, Concatenate, TypeAlias
 from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling, head_of
 from ringwise.core.errors import Failure, WrongType
@@ -90,20 +90,20 @@ class View(Struct, eq=False):
 
     def visible(self, key: bytes) -> Sibling | None:
         """Returns the version that clients see, or None if the key is absent or expired. A large string lacks its value."""
-        return versions.visible_version(head_of(self.read(key)), self.wall_ms)
+        return reading.visible_version(head_of(self.read(key)), self.wall_ms)
 
     def string(self, key: bytes) -> bytes | None:
         """Returns the string that the key holds, or None. Raises WrongType, as `members`, `fields` and `scores` do."""
-        return versions.value_of(self.read(key), self.wall_ms)
+        return reading.value_of(self.read(key), self.wall_ms)
 
     def members(self, key: bytes) -> Collection[bytes]:
-        return self.decode(versions.members, self.read(key))
+        return self.decode(reading.members, self.read(key))
 
     def fields(self, key: bytes) -> Mapping[bytes, bytes]:
-        return self.decode(versions.fields, self.read(key))
+        return self.decode(reading.fields, self.read(key))
 
     def scores(self, key: bytes) -> Mapping[bytes, float]:
-        return self.decode(versions.scores, self.read(key))
+        return self.decode(reading.scores, self.read(key))
 
     def each[T](self, decoder: Decoder[T], keys: Sequence[bytes]) -> list[T]:
         return [self.decode(decoder, self.read(key)) for key in keys]

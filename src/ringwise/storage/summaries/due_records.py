@@ -22,7 +22,8 @@ from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, key_of, storage_key
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
-from ringwise.core.data.merging.versions import is_dead, max_stamp
+from ringwise.core.data.merging.reading import is_dead
+from ringwise.core.data.merging.versions import max_stamp
 from ringwise.core.data.record import CHECKSUM_BYTES, is_simple
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.local import counts

@@ -18,7 +18,7 @@ from msgspec import structs
 
 from ringwise.core.data.merging.lifetime import Lifetime
 from ringwise.core.data.merging.linearizable import is_linearizable
-from ringwise.core.data.merging.versions import is_dead
+from ringwise.core.data.merging.reading import is_dead
 from ringwise.core.data.record import COUNT_AT, FORM_AT, GENERAL, ROWS, Record, pack, unpack_general
 from ringwise.core.local import counts
 from ringwise.core.local.interface import Remains

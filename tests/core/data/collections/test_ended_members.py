@@ -15,7 +15,8 @@ from ringwise.core.data.collections.deltas import encode_delta
 from ringwise.core.data.collections.differences import difference
 from ringwise.core.data.collections.head import decode_head, encode_head
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, indexed_if_large
-from ringwise.core.data.merging import long_join, versions
+from ringwise.core.data.merging import long_join, reading, versions
+from ringwise.core.data.merging.agreed import with_agreed_expiry, with_linearizable_flag
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.merging.outline import outline
@@ -57,19 +58,19 @@ def plain(record):
 
 
 def shown(record, wall_ms):
-    version = versions.visible_version(record, wall_ms)
-    members, listed = versions.members(record, wall_ms), elements(record, wall_ms)
+    version = reading.visible_version(record, wall_ms)
+    members, listed = reading.members(record, wall_ms), elements(record, wall_ms)
     return [
         version and (version.content_type, version.expiry_ms, version.value),
         None if members is None else sorted(members),
         None if listed is None else list(listed),
         [
             each if each is None else dict(each)
-            for each in (versions.fields(record, wall_ms), versions.scores(record, wall_ms))
+            for each in (reading.fields(record, wall_ms), reading.scores(record, wall_ms))
         ],
-        versions.is_dead(record, wall_ms),
+        reading.is_dead(record, wall_ms),
         lifetime(record).ends_ms,
-        plain(versions.with_agreed_expiry(record, wall_ms)),
+        plain(with_agreed_expiry(record, wall_ms)),
     ]
 
 
@@ -100,7 +101,7 @@ def copies_of(state, like):
 
 
 def type_in(record, wall_ms):
-    return getattr(versions.visible_version(record, wall_ms), "content_type", None)
+    return getattr(reading.visible_version(record, wall_ms), "content_type", None)
 
 
 def check_what_peers_get(state, other, wall_ms):
@@ -172,4 +173,4 @@ def test_pages_are_what_bytes_are_after_any_race(seed, types):
 @pytest.mark.parametrize("nodes", [b"ab", b"ba"])
 def test_of_an_agreed_and_a_late_value_with_one_stamp_the_greater_actor_stays(nodes):
     agreed, late = (DotSource(b"%6c" % node, bytes(4)).put(b"", b"%c" % node, stamp_at(NOW_MS), 0) for node in nodes)
-    assert [each.value for each in versions.values(with_late(versions.with_linearizable_flag(agreed), late))] == [b"b"]
+    assert [each.value for each in versions.values(with_late(with_linearizable_flag(agreed), late))] == [b"b"]

@@ -9,7 +9,7 @@ from tests.core.transcript import Scene
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, Level
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.errors import Failure, NotReady
 from ringwise.core.node import Node
 from ringwise.core.replication.reads.explain import Explanation
@@ -25,7 +25,7 @@ def explained(cluster: Cluster, node: Node, key: bytes = b"k") -> dict[str, tupl
     cluster.pass_time(NodeConfig().request_timeout_ms + 1)
     assert len(told) == 1 and isinstance(told[0], Explanation)
     names = {each.id: each.name for each in cluster.nodes}
-    return {names[copy.owner]: (copy.state, versions.value_of(copy.record, cluster.wall_ms)) for copy in told[0].copies}
+    return {names[copy.owner]: (copy.state, reading.value_of(copy.record, cluster.wall_ms)) for copy in told[0].copies}
 
 
 def test_each_owner_shows_its_own_copy() -> None:

@@ -12,7 +12,7 @@ from ringwise.core.cluster.bucket_rules import Settings
 from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ALL, LINEARIZABLE, ONE, QUORUM, STRONG, Level
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.node import Node
 from ringwise.core.replication.reads.recent import COPIES_MAX, COPY_BYTES_MAX
 
@@ -44,7 +44,7 @@ class Scene(Cluster):
         self.run()
         _, record = self.heard.outcomes[index]
         assert isinstance(record, bytes)
-        return versions.value_of(record, self.wall_ms), not at_once
+        return reading.value_of(record, self.wall_ms), not at_once
 
 
 def test_a_read_is_answered_again_for_the_stated_time() -> None:

@@ -9,7 +9,7 @@ from ringwise.core.cluster.document import BucketRules
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, QUORUM, Level
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import contexts, reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import UnknownOutcome
@@ -48,7 +48,7 @@ def value(cluster: Cluster, node: Node, level: Level = R3) -> bytes | None:
     cluster.run()
     record = heard.outcomes[0][1]
     assert isinstance(record, bytes)
-    return versions.value_of(record, cluster.wall_ms)
+    return reading.value_of(record, cluster.wall_ms)
 
 
 def test_writes_of_one_turn_at_different_levels_keep_their_order() -> None:
@@ -252,12 +252,12 @@ def test_a_version_that_is_written_again_does_not_replace_its_siblings() -> None
     mine = dots.write(beside, Write(b"2", context=versions.context_of(first)), 14)
     newest = versions.newest(mine)
     assert newest is not None and newest.value == b"2"
-    context = versions.context_of_version(mine, newest)
+    context = contexts.context_of_version(mine, newest)
     again = dots.write(mine, Write(b"2", context=context), 20)
     assert {each.value for each in versions.values(again)} == {b"2", b"beside", b"beside, too"}
     alone = dots.put(mine, b"3", 30)
     only = versions.newest(alone)
-    assert only is not None and versions.context_of_version(alone, only) == versions.context_of(alone)
+    assert only is not None and contexts.context_of_version(alone, only) == versions.context_of(alone)
 
 
 def test_the_replacement_of_a_set_is_raised_above_a_stamp_from_the_future() -> None:

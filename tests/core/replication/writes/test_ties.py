@@ -6,7 +6,7 @@ import pytest
 from tests.core.nodes import Cluster, Heard
 
 from ringwise.core.consistency import ONE, QUORUM
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 
 
 @pytest.mark.parametrize("order", [(0, 2), (2, 0)])
@@ -26,4 +26,4 @@ def test_v5_a_later_set_is_not_shadowed_by_an_earlier_one_with_the_same_stamp(or
     cluster.run()
     record = heard.outcomes[2][1]
     assert isinstance(record, bytes)
-    assert versions.value_of(record, cluster.wall_ms) == b"second"
+    assert reading.value_of(record, cluster.wall_ms) == b"second"

@@ -5,7 +5,7 @@ from tests.core.nodes import Heard
 from tests.core.rebalancing.moves import KEY, Moves
 
 from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, ONE, QUORUM
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.server.commands.keys.explain import explanation_reply
 
 SIZE = 1 << 25
@@ -23,7 +23,7 @@ def healed(scene):
     scene.until(lambda: all(node.hints.is_quiescent for node in scene.nodes))
     scene.owners[0].get(KEY, ALL, heard := Heard(), 0)
     scene.until(lambda: heard.outcomes)
-    return versions.visible_version(heard.outcomes[0][1], scene.wall_ms)
+    return reading.visible_version(heard.outcomes[0][1], scene.wall_ms)
 
 
 @pytest.mark.parametrize("before", [None, QUORUM, LINEARIZABLE])
@@ -52,7 +52,7 @@ def test_the_later_of_a_write_and_a_del_shows(write, is_deleted_last):
 
 
 @pytest.mark.parametrize("size", [1, 5000])
-@pytest.mark.parametrize(("add", "read"), [("set_add", versions.members), ("hash_set", versions.fields)])
+@pytest.mark.parametrize(("add", "read"), [("set_add", reading.members), ("hash_set", reading.fields)])
 def test_an_unseen_member_stays_deleted_when_the_key_begins_anew(add, read, size):
     scene = Moves(3)
     near, _, far = scene.owners
@@ -143,5 +143,5 @@ def test_a_counter_that_begins_after_an_unseen_end_counts(increment, expires, is
         node.update(KEY, increment[0], increment[1:], ALL, heard := Heard(), 0)
         assert scene.is_acknowledged(heard)
     after = heard.outcomes[0][1][1]
-    fields = versions.fields(after, scene.wall_ms)
-    assert int(fields[b"f"] if fields else versions.value_of(after, scene.wall_ms)) == 2 + is_later
+    fields = reading.fields(after, scene.wall_ms)
+    assert int(fields[b"f"] if fields else reading.value_of(after, scene.wall_ms)) == 2 + is_later

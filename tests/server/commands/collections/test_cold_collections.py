@@ -7,7 +7,7 @@ from tests.core.nodes import Cluster
 from tests.server.fake import Connection
 
 from ringwise.core.data.collections import indexed_collection
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.merging.outline import outline
 from ringwise.core.data.record import encoded
 from ringwise.core.transactions import copies
@@ -68,7 +68,7 @@ def test_an_outline_has_the_type_and_expiry_of_its_collection(add, remove):
         run(cluster, connection, *command.split())
     (record,) = (checked(encoded(each)) for each in cluster.stores[0].records.values())
     (whole,), (outlined,) = (
-        versions.siblings(each, cluster.wall_ms) for each in (record, outline(record, cluster.wall_ms))
+        reading.siblings(each, cluster.wall_ms) for each in (record, outline(record, cluster.wall_ms))
     )
     assert len(outline(record, cluster.wall_ms)) < 2000
     assert (outlined.content_type, outlined.expiry_ms) == (whole.content_type, whole.expiry_ms)

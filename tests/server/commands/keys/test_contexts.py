@@ -10,7 +10,7 @@ from tests.server.key_events import Listener, rest, with_events
 
 from ringwise.core.cluster.formats import Format
 from ringwise.core.consistency import QUORUM
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.remainder import DeadState
 from ringwise.core.data.merging.versions import Write
@@ -158,7 +158,7 @@ def test_a_renewal_does_not_bring_back_an_expired_sibling(cluster, writes):
 def test_the_record_of_a_deletion_is_collected(cluster):
     cluster.ask("SET k v")
     cluster.ask(f"RW.DEL k CONTEXT {cluster.context()}")
-    assert versions.is_dead(cluster.record(), cluster.wall_ms + 1)
+    assert reading.is_dead(cluster.record(), cluster.wall_ms + 1)
 
 
 @pytest.mark.parametrize("name", "ad")
@@ -244,7 +244,7 @@ def test_the_remainder_of_a_value_hides_what_the_value_would(cluster, write, sho
     older = DotSource(b"absent", b"0000").put(b"", b"older", 1)
     later_ms = cluster.wall_ms + 200
     for record in (cluster.record(), DeadState.of(cluster.record(), later_ms).remainder(dots)):
-        assert versions.value_of(versions.merge(record, older), later_ms) == shown
+        assert reading.value_of(versions.merge(record, older), later_ms) == shown
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -12,7 +12,7 @@ from tests.server.racing import Grouped, Racing, says
 
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of
 from ringwise.core.data import record as records
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.validation import check_record
 from ringwise.core.data.strings import large_string
 from ringwise.core.data.strings.pages import Pages
@@ -39,7 +39,7 @@ class Meter:
 
     def __init__(self, cluster, monkeypatch):
         self.cluster, self.sent, self.copied = cluster, 0, 0
-        frame, part, pages_of, value_of = messages.frame, Pages.__getitem__, Pages.of, versions.value_of
+        frame, part, pages_of, value_of = messages.frame, Pages.__getitem__, Pages.of, reading.value_of
 
         def note(name, data):
             setattr(self, name, getattr(self, name) + len(data or b""))
@@ -48,7 +48,7 @@ class Meter:
         monkeypatch.setattr(messages, "frame", lambda body: frame(note("sent", body)))
         monkeypatch.setattr(Pages, "__getitem__", lambda pages, span: note("copied", part(pages, span)))
         monkeypatch.setattr(Pages, "of", lambda value: pages_of(note("copied", value)))
-        monkeypatch.setattr(versions, "value_of", lambda *given: note("copied", value_of(*given)))
+        monkeypatch.setattr(reading, "value_of", lambda *given: note("copied", value_of(*given)))
 
     def of(self, work):
         """(logged, sent, copied)"""
@@ -137,7 +137,7 @@ def test_writers_at_all_nodes_lose_nothing_and_send_no_string(key, monkeypatch):
     logged, sent, _ = Meter(cluster, monkeypatch).of(lambda: history.extend(cluster.race(programs)))
     assert {each.reply for each in history} == {1}
     assert logged + sent < MEGABYTE
-    assert {versions.value_of(stored(node, key.encode()), 0)[:41] for node in cluster.owners} == {b"\xff" * 40 + b"\0"}
+    assert {reading.value_of(stored(node, key.encode()), 0)[:41] for node in cluster.owners} == {b"\xff" * 40 + b"\0"}
 
 
 def change(model, rng):
@@ -206,7 +206,7 @@ def test_owners_end_as_a_bytearray_does_if_changes_are_lost_repeated_and_late(se
     cluster.until(lambda: len({stored(owner)[:8] for owner in cluster.owners}) == 1)
     for owner in cluster.owners:
         whole = records.encoded(stored(owner))
-        assert versions.value_of(whole, 0) == model and check_record(whole)
+        assert reading.value_of(whole, 0) == model and check_record(whole)
         assert records.encoded(replayed(owner)) == whole
 
 
@@ -221,7 +221,7 @@ def test_an_owner_that_has_missed_changes_fetches_only_these_before_it_acknowled
     cluster.run()
     third._receivers[messages.Write] = third.replica.write
     assert sum(Meter(cluster, monkeypatch).of(lambda: client("RW.AT r=2,w=3 SETRANGE k 2 c"))[:2]) < 3_000
-    assert stored(third) == stored(second) and versions.value_of(stored(third), 0).startswith(b"abc\0")
+    assert stored(third) == stored(second) and reading.value_of(stored(third), 0).startswith(b"abc\0")
 
 
 def test_a_fallback_node_gets_the_whole_string_and_hands_it_over():
@@ -233,7 +233,7 @@ def test_a_fallback_node_gets_the_whole_string_and_hands_it_over():
     cluster.split(third)
     assert client("RW.AT one APPEND k b;RW.AT one APPEND k c") == 5_003  # an agreed step goes only to owners
     cluster.run()
-    assert versions.value_of(stored(cluster.others[0]), 0) == bytes(5_000) + b"abc"
+    assert reading.value_of(stored(cluster.others[0]), 0) == bytes(5_000) + b"abc"
     cluster.heal()
     cluster.until(lambda: stored(third)[:8] == stored(first)[:8])
 
@@ -249,9 +249,9 @@ def test_changes_in_a_partition_become_siblings():
     assert cluster.client(third)("RW.AT one APPEND k c") == 5_002
     cluster.heal()
     cluster.until(lambda: len({stored(owner)[:8] for owner in cluster.owners}) == 1)
-    assert [each.value[-2:] for each in versions.siblings(stored(first), 0)] == [b"ac", b"ab"]
+    assert [each.value[-2:] for each in reading.siblings(stored(first), 0)] == [b"ac", b"ab"]
     assert cluster.client(first)("APPEND k d;GETRANGE k -3 -1") == "acd"
-    assert len(versions.siblings(stored(first), 0)) == 1
+    assert len(reading.siblings(stored(first), 0)) == 1
 
 
 def test_expiry_copies_and_other_types_are_as_with_any_string():

@@ -1,4 +1,4 @@
-"""All that a command may ask about how a collection is kept. Its members come from `versions`, `Elements` and `Stream`."""
+"""All that a command may ask about how a collection is kept. Its members come from `reading`, `Elements` and `Stream`."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Some members of a set, a hash or a sorted set: by chance, or from a cursor on. Of a large one, only their pages are read.
 
-`members` is what `versions.members`, `fields` or `scores` returns.
+`members` is what `reading.members`, `fields` or `scores` returns.
 """
 
 from __future__ import annotations

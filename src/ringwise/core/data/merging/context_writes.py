@@ -14,7 +14,7 @@ from __future__ import annotations
 from msgspec import structs
 
 from ringwise.core.data.causal_context import Context, DotSet
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import contexts, expiries, reading, versions
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import Sibling, dots_in, head_of
 from ringwise.core.data.types.counter import YIELDS
@@ -39,23 +39,23 @@ def sparing_unseen(write: Write, context: Context, record: bytes, wall_ms: int) 
     living = versions.living_versions(head_of(record))
     if is_whole:
         earlier = [each for each in living if each.content_type == MEMBER_TOMBSTONE and not each.flags]
-        context = versions.context_with_versions(Context(stamp=context.stamp), earlier)
+        context = contexts.context_with_versions(Context(stamp=context.stamp), earlier)
     elif survivor(context, record, wall_ms) is None:  # The next counter under the key would inherit an expiry.
-        context = versions.context_with_versions(context, versions.registers(head_of(record)))
+        context = contexts.context_with_versions(context, expiries.expiry_versions(head_of(record)))
     return Write(tombstone_value(living), MEMBER_TOMBSTONE, context=context)
 
 
 def survivor(context: Context, record: bytes, wall_ms: int) -> Sibling | None:
     """Returns a version of `record` that stays visible after a deletion with `context`, or None if the key ends."""
     if _stays_whole(context, record, wall_ms):
-        return versions.visible_version(head_of(record), wall_ms)
+        return reading.visible_version(head_of(record), wall_ms)
     unseen = versions.unseen(versions.values(head_of(record)), DotSet(context))
-    return next((each for each in unseen if versions.is_live(each, wall_ms)), None)
+    return next((each for each in unseen if reading.is_live(each, wall_ms)), None)
 
 
 def _stays_whole(context: Context, record: bytes, wall_ms: int) -> bool:
     """Returns whether the key shows a counter or a collection, and has changed since `context` was read."""
-    if not versions.is_overtaken(context, record):
+    if not contexts.is_overtaken(context, record):
         return False
-    shown = versions.visible_version(head := head_of(record), wall_ms)
+    shown = reading.visible_version(head := head_of(record), wall_ms)
     return shown is not None and shown.dot not in dots_in(versions.values(head))

@@ -1,4 +1,4 @@
-"""What a merge of several owners' copies has left out, because their key is linearizable (V10)."""
+"""Merges several owners' copies of a key that may be linearizable, and tells what the merge has left out (V10)."""
 
 from __future__ import annotations
 
@@ -7,9 +7,24 @@ from functools import reduce
 
 from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.merging import register, versions
-from ringwise.core.data.merging.linearizable import has_linearizable_flag, is_linearizable, is_set_aside
+from ringwise.core.data.merging.linearizable import (
+    has_linearizable_flag,
+    is_linearizable,
+    is_set_aside,
+    merge_registers,
+)
 from ringwise.core.data.merging.register import Register, is_register, ordinary_state
 from ringwise.core.data.record import FORM_AT, REGISTER
+
+
+def copy_merge(local: bytes, other: bytes) -> bytes:
+    """Merges the record `other` of an earlier owner into the record `local` of a new owner, when a slot moves (T4).
+
+    This differs from `versions.merge` only for registers: the greater accepted ballot wins, whatever the new owner has promised.
+    """
+    if local and other and (is_register(local) or is_register(other)):
+        return merge_registers(local, other, versions.merge, is_copy=True)
+    return versions.merge(local, other)
 
 
 def meets_linearizable(merged: bytes, local: bytes, incoming: bytes) -> bool:

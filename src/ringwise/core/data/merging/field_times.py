@@ -10,7 +10,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from ringwise.core.data.collections.page_faults import PageUnreadable
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import expiries, reading, versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.lifetime import NEVER, lifetime
 from ringwise.core.data.types.or_map import HASH
@@ -40,7 +40,7 @@ def expiries_around(record: bytes, wall_ms: int) -> Expiries:
     """
     life = lifetime(record)
     ends_ms = life.ends_ms
-    state = versions.expiring_hash(record) if life.fields_ms < NEVER else None
+    state = expiries.expiring_hash(record) if life.fields_ms < NEVER else None
     if ends_ms <= wall_ms:
         is_empty = state is not None and state.has_only_expiring_fields and state.totals.last_expiry_ms == ends_ms
         return Expiries(ends_ms, Expired.LAST_FIELDS if is_empty else Expired.KEY)
@@ -55,7 +55,7 @@ def field_expires_between(record: bytes, after_ms: int, until_ms: int) -> bool:
 
     It also returns True if a page cannot be read.
     """
-    state = versions.expiring_hash(record)
+    state = expiries.expiring_hash(record)
     try:
         return state is not None and state.count_expired(until_ms) > state.count_expired(after_ms)
     except PageUnreadable:
@@ -69,11 +69,11 @@ def revives_field(before: bytes, after: bytes, then_ms: int, now_ms: int) -> boo
     The change began at `then_ms`, and ends at `now_ms`. If many fields have expired in between, the call pauses to let other
     tasks run (B6).
     """
-    state = versions.expiring_hash(before)
+    state = expiries.expiring_hash(before)
     if state is None or state.expiries is None:
         return False
     first = state.count_expired(then_ms)
-    fields = versions.fields_in(HASH, after, now_ms)
+    fields = reading.fields_in(HASH, after, now_ms)
     names = islice(state.expiries.names_from(first), max(0, state.count_expired(now_ms) - first))
     return any(fields.of(name).exists for name in paced(names))
 
@@ -87,7 +87,7 @@ def needs_agreement(state: bytes, certain_ms: int) -> bool:
     The hash `state` records the time up to which its owners have agreed on expiries. The result is True if a field expires
     after that time, and no later than `certain_ms`.
     """
-    expiring = versions.expiring_hash(state)
+    expiring = expiries.expiring_hash(state)
     return expiring is not None and field_expires_between(expiring, agreed_time(expiring.others), certain_ms)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.record import EXCERPT, FORM_AT, GENERAL, PLAIN, head_of
 
 
@@ -17,4 +17,4 @@ def is_hit(record: bytes, reply: object, of_absent_keys: Container[object], wall
     # hot path
     if record and (record[FORM_AT] in (PLAIN, EXCERPT) or (record[FORM_AT] != GENERAL and reply not in of_absent_keys)):
         return True
-    return versions.visible_version(head_of(record), wall_ms) is not None
+    return reading.visible_version(head_of(record), wall_ms) is not None

@@ -13,7 +13,8 @@ from ringwise.core.data.collections.indexed_collection import IndexedCollection,
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.collections.replaced_types import replaced_types
 from ringwise.core.data.collections.sifting import AllPagesNeeded
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, removals, versions
+from ringwise.core.data.merging.expiries import expiring_hash
 from ringwise.core.data.record import COUNT_AT, FORM_AT, GENERAL, PAGED, PLAIN, REGISTER, Sibling, is_row
 from ringwise.core.data.types import or_map as maps
 from ringwise.core.data.types.counter import CONTRIBUTION, EXPIRY, VisibleValue, cut_in, is_session
@@ -109,7 +110,7 @@ def lifetime(record: bytes) -> Lifetime:
             return FOR_EVER
     roles = {each.content_type for each in siblings}
     if maps.FIELD_EXPIRY in roles:
-        expiring = versions.expiring_hash(record)
+        expiring = expiring_hash(record)
         return _by_trial(record) if expiring is None else lifetime(expiring)
     evident = _of_counter(siblings) if roles <= _COUNTER_ROLES else _of_small_collection(siblings, roles)
     return evident or _by_trial(record)
@@ -235,18 +236,18 @@ def _at_expiries(record: bytes) -> Lifetime:
     These tests suffice, because without a write, a key can disappear only at an expiry.
     """
     expiries = sorted({each.expiry_ms for each in versions.living_versions(record)} - {0})
-    expiring = versions.expiring_hash(record)
+    expiring = expiring_hash(record)
     living = versions.living_versions(record)
     if expiring is not None or any(each.content_type == maps.FIELD_EXPIRY for each in living):
-        last = [versions.fields_in(maps.HASH, record, ms).last_expiry_ms() for ms in (0, *expiries)]
+        last = [reading.fields_in(maps.HASH, record, ms).last_expiry_ms() for ms in (0, *expiries)]
         expiries = sorted({*expiries, *last} - {0})
-    ends_ms = next((ms for ms in (NEVER, *reversed(expiries)) if versions.shows_anything(record, ms - 1)), 0)
+    ends_ms = next((ms for ms in (NEVER, *reversed(expiries)) if reading.shows_anything(record, ms - 1)), 0)
     found = FOR_EVER
     if ends_ms < NEVER:
         earliest_ms = max(ends_ms, wall_of(versions.max_stamp(record)) + 1)
         times = [earliest_ms, *(ms for ms in expiries if ms > earliest_ms)]
-        due_ms = next((ms for ms in times if versions.is_dead(record, ms)), NEVER)
+        due_ms = next((ms for ms in times if reading.is_dead(record, ms)), NEVER)
         found = Lifetime(ends_ms, due_ms, bool(ends_ms) and due_ms > earliest_ms + LINGER_MS)
     if expiring is not None:
         found = _with_fields(found, expiring.totals.first_expiry_ms)
-    return found._replace(due_ms=0) if replaced_types(record) or versions.with_removed_members(record) else found
+    return found._replace(due_ms=0) if replaced_types(record) or removals.with_removed_members(record) else found

@@ -6,8 +6,11 @@ it, and only tombstone collection takes it away (V8). A register of release 0.4.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from ringwise.core.data import record as records
 from ringwise.core.data.ballots import NO_BALLOT
+from ringwise.core.data.collections.collection_supplement import merge_supplement
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed
 from ringwise.core.data.merging import register
 from ringwise.core.data.record import (
@@ -21,6 +24,7 @@ from ringwise.core.data.record import (
     REGISTER,
     ROWS,
     ROWS_BODY_AT,
+    SUPPLEMENT,
     Dot,
     Record,
 )
@@ -148,3 +152,24 @@ def refuses(record: bytes, write: bytes) -> bool:
     if not is_linearizable(record) or is_linearizable(write):
         return False
     return record[FORM_AT] == REGISTER or not write or is_set_aside(write)
+
+
+def prevailing(a: bytes, b: bytes) -> bytes | None:
+    """Returns the record that a merge keeps unchanged, if one has the flag and the other is set aside. Returns None if the two
+    merge as usual. Neither may be a register.
+    """
+    # hot path
+    if (is_flagged := is_linearizable(a)) == is_linearizable(b):
+        return None
+    flagged, other = (a, b) if is_flagged else (b, a)
+    if flagged[FORM_AT] == EXCERPT or not is_set_aside(other):
+        return None
+    return other if flagged == ONLY_LINEARIZABLE_FLAG else flagged
+
+
+def merge_registers(local: bytes, other: bytes, merge: Callable[[bytes, bytes], bytes], is_copy: bool = False) -> bytes:
+    """Does as `register.merge`, unless one record has the flag. That record has replaced the register, and is the result."""
+    for each in (local, merge_supplement(b"", other) if other[FORM_AT] == SUPPLEMENT else other):
+        if each and each[FORM_AT] != EXCERPT and has_linearizable_flag(each):
+            return each
+    return register.merge(local, other, merge, is_copy)

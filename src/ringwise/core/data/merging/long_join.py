@@ -36,7 +36,7 @@ from ringwise.core.data.collections.sifting import (
     may_have_two_large_sides,
     sift,
 )
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.linearizable import has_linearizable_flag, needs_settling
 from ringwise.core.data.merging.validation import is_state
 from ringwise.core.data.record import CHECKSUM, Dot, Sibling
@@ -191,7 +191,7 @@ def chunks_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int) -> Ite
 
 def _hides(state: IndexedCollection, roles: Container[str], wall_ms: int) -> bool:
     """Returns whether the key shows none of the content types `roles` at this time."""
-    shown = versions.visible_version(state, wall_ms)
+    shown = reading.visible_version(state, wall_ms)
     return shown is None or shown.content_type not in roles
 
 

@@ -15,7 +15,7 @@ from ringwise.core.data import record as records
 from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.head import is_inline
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.record import CHECKSUM, COUNT_AT, COUNTER_MAX, EXCERPT, FORM_AT, Record, Sibling
 from ringwise.core.data.types.or_map import FIELD_EXPIRY, entry_of, expiry_value, score_bytes
 from ringwise.core.data.types.or_set import expired_stamp
@@ -61,10 +61,10 @@ def _placeholder(record: IndexedCollection, body: IndexedCollection, wall_ms: in
     kind = body.kind
     ends_ms = body.totals.last_expiry_ms if body.has_only_expiring_fields and record.fields_ms is None else 0
     at_ms = min(at_ms, ends_ms - 1) if ends_ms else at_ms
-    count = versions.fields_in(kind, record, at_ms).count if kind else len(versions.members_in(record, at_ms).by_name)
+    count = reading.fields_in(kind, record, at_ms).count if kind else len(reading.members_in(record, at_ms).by_name)
     if not count:
         return []
-    shown = versions.visible_version(record, at_ms)
+    shown = reading.visible_version(record, at_ms)
     stamp = record.totals.stamp
     if shown is not None and shown.content_type != body.content_type:
         stamp = shown.stamp - 1

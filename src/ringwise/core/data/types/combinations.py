@@ -18,7 +18,7 @@ from typing import NamedTuple, TypeAlias
 from xxhash import xxh3_64_digest
 
 from ringwise.core.data.collections.rows import Rows
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.record import size_of
 from ringwise.core.data.types.or_map import LazyMapping, score_in_row
 
@@ -61,7 +61,7 @@ def set_in(record: bytes, wall_ms: int) -> Operand | None:
 
     An absent key gives an empty set. Returns None if the key has another type.
     """
-    members = versions.members(record, wall_ms)
+    members = reading.members(record, wall_ms)
     return None if members is None else Operand(members, None, size_of(record) if members else 0)
 
 
@@ -72,7 +72,7 @@ def any_set_in(record: bytes, wall_ms: int) -> Operand | None:
     """
     if (operand := set_in(record, wall_ms)) is not None:
         return operand
-    scores = versions.scores(record, wall_ms)
+    scores = reading.scores(record, wall_ms)
     return None if scores is None else Operand(scores, scores, size_of(record))
 
 

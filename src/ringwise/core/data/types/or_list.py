@@ -22,7 +22,7 @@ from ringwise.core.data import record as records
 from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.pages import Snapshot
 from ringwise.core.data.collections.rows import DecodedListRows, ListRows, Position, Row, position_of, value_of
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.counter import EXPIRY, has_expired
 from ringwise.core.data.types.or_map import LIST, Fields, Kind, entry_of
@@ -121,9 +121,9 @@ class Elements:
         It reads the list like a hash whose field names are the positions. That is slower than the usual way of `of`, but it
         handles expiries, deletions and concurrent versions.
         """
-        if not versions.allows_type(cls.kind.entry, record, wall_ms):
+        if not reading.allows_type(cls.kind.entry, record, wall_ms):
             return None
-        fields = versions.fields_in(cls.kind, record, wall_ms)
+        fields = reading.fields_in(cls.kind, record, wall_ms)
         rows = fields.by_name
         return cls(rows if isinstance(rows, ListRows) else DecodedListRows.of(rows), True, (), fields)
 

@@ -24,7 +24,7 @@ from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging import versions
-from ringwise.core.data.merging.copies import needs_count, recovered
+from ringwise.core.data.merging.copies import copy_merge, needs_count, recovered
 from ringwise.core.data.merging.linearizable import is_linearizable, needs_settling
 from ringwise.core.data.merging.outline import is_outline
 from ringwise.core.data.merging.validation import is_state
@@ -117,7 +117,7 @@ class ReadRepair:
             agree = len(others) == _copies_read(batch, ordinal) == others.count(others[0])
         if not (batch.owned or batch.is_fallback or _confirms(batch, ordinal, others)):
             record = b""
-        merge = versions.copy_merge if batch.level is None else versions.merge  # S4: the record of this node was lost
+        merge = copy_merge if batch.level is None else versions.merge  # S4: the record of this node was lost
         try:
             record = without_waiting(reduce, merge, others, record)
         except PageCold:

@@ -20,7 +20,7 @@ from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, key_of
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import shadowing, versions
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.errors import UnknownOutcome, as_unknown
 from ringwise.core.handoff.fallbacks import Fallbacks
@@ -456,7 +456,7 @@ class WriteQuorum:
         row_key = batch.row_keys[ordinal]
         record = batch.records[ordinal]
         local = self._store.find(batch.slots[ordinal], row_key)
-        if not local or versions.is_replaced(record, local):
+        if not local or shadowing.is_replaced(record, local):
             return False
         return not has_found(self._batches.proposed, row_key, record, batch.greater_stamps[ordinal])
 
@@ -484,7 +484,7 @@ class WriteQuorum:
                 is_doubtful = leaseholders - objectors - batch.tally.answered(i) if batch.lacks_owner else leaseholders
                 local = self._store.find(batch.slots[i], batch.row_keys[i]) if is_doubtful else None
                 needs_answers = batch.need > 2 and not batch.lacks_owner and batch.may_follow_greater_stamp(i)
-                if local and (needs_answers or not versions.is_replaced(batch.records[i], local)):
+                if local and (needs_answers or not shadowing.is_replaced(batch.records[i], local)):
                     found.add(i)
         return found
 

@@ -28,7 +28,7 @@ from ringwise.core.data.causal_context import DotSet
 from ringwise.core.data.collections.collection_sync import head_of_change
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import contexts, increments, shadowing, versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.validation import is_state_or_delta
 from ringwise.core.data.record import Dot, Sibling, head_of
@@ -95,7 +95,7 @@ class ShadowedWrites:
     def _is_replaced(self, batch: WriteBatch, ordinal: int) -> bool:
         """Returns whether a later write has replaced the write at this ordinal in this node's record."""
         local = self._store.find(batch.slots[ordinal], batch.row_keys[ordinal])
-        return bool(local and versions.is_replaced(batch.records[ordinal], local))
+        return bool(local and shadowing.is_replaced(batch.records[ordinal], local))
 
     def _has_value_to_raise(self, batch: WriteBatch, ordinal: int) -> bool:
         """Returns whether the SET, or a write that has replaced it, may have to be written again above the greater stamp."""
@@ -174,7 +174,7 @@ class ShadowedWrites:
             return
         version = versions.newest(record)
         assert version is not None
-        context = versions.context_of_version(record, version)
+        context = contexts.context_of_version(record, version)
         is_abandoned = sink.is_abandoned(index)
         # A fallback node may have handed its copy over, and have no record any more.
         if local_record and versions.version_at(local_record, version.actor, version.counter) is None:
@@ -192,7 +192,7 @@ class ShadowedWrites:
             issued = find_write(replacement.dot)
             version = replacement
             is_abandoned = issued is not None and issued.is_abandoned()
-            context = versions.context_with_version(context, version, local_record)
+            context = contexts.context_with_version(context, version, local_record)
         if is_abandoned and self._shared.abandoned.holds(sink, partial(self._loaded, batch, ordinal)):
             self._loading += 1
             self.remember(batch, [ordinal])
@@ -202,8 +202,8 @@ class ShadowedWrites:
             return
         self._clock.follow(greater_stamp, self._now.wall_ms)
         if local_record:
-            version, contributions = versions.with_contributions(version, local_record)
-            context = versions.context_with_versions(context, contributions)
+            version, contributions = increments.with_contributions(version, local_record)
+            context = contexts.context_with_versions(context, contributions)
         write = versions.repetition_of(version, context)
         stamp = self._clock.issue()
         again = self._batches.open_internal(slot, row_key, batch.need, True, batch)

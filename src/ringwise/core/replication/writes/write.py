@@ -25,7 +25,7 @@ from ringwise.core.data.collections.collection_sync import SENT_WHOLE_MAX
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import contexts, versions
 from ringwise.core.data.merging.context_writes import sparing_unseen
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.versions import Write
@@ -257,7 +257,7 @@ class WriteCoordinator:
             return
         greatest = max(versions.max_stamp(local_record), context.stamp if context is not None else 0)
         if context is not None and bucket.last_wins:  # V6: it replaces versions that its writer has not seen, too
-            write = structs.replace(write, context=versions.context_with_record(context, local_record))
+            write = structs.replace(write, context=contexts.context_with_record(context, local_record))
         if write.derived:  # V6: its stamp is just above its context, so that writes which came meanwhile are newer
             stamp = 0
         elif stamp <= greatest or stamp <= self.floors.get(slot, 0):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.types.or_map import FIELD_EXPIRY_MS_MAX, HASH
 from ringwise.core.errors import WrongType
 from ringwise.core.operations import hashes
@@ -166,7 +166,7 @@ def httl(view: View, key: bytes, unit: Unit, *names: Member) -> Value:
     """Returns each field's remaining time or absolute expiry, rounded up to the unit."""
     record = view.read(key)
     (unit_ms, is_relative) = unit
-    if not versions.allows_type(HASH.entry, record, view.wall_ms):
+    if not reading.allows_type(HASH.entry, record, view.wall_ms):
         raise WrongType
     since_ms = is_relative * view.now_ms
     return [
@@ -175,7 +175,7 @@ def httl(view: View, key: bytes, unit: Unit, *names: Member) -> Value:
         else NO_EXPIRY
         if field.exists
         else NO_FIELD
-        for field in map(versions.fields_in(HASH, record, view.wall_ms).of, names)
+        for field in map(reading.fields_in(HASH, record, view.wall_ms).of, names)
     ]
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Annotated
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.record import size_of
 from ringwise.core.data.types.or_map import LazyMapping
 from ringwise.core.operations import hashes
@@ -134,4 +134,4 @@ def hscan(view: View, key: Key, cursor: Cursor, options: Late[FieldOptions]) -> 
 def hrandfield(
     view: View, key: Key, count: int | None = None, values: Annotated[bool, choice(WITHVALUES=True)] = False
 ) -> Value:
-    return by_chance(view, versions.fields, key, count, (lambda fields, name: fields[name]) if values else None)
+    return by_chance(view, reading.fields, key, count, (lambda fields, name: fields[name]) if values else None)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Annotated, TypeAlias
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.record import size_of
 from ringwise.core.data.types.combinations import Combine, intersection, set_in
 from ringwise.core.data.types.or_set import MEMBER
@@ -71,7 +71,7 @@ def smismember(view: View, key: Key, *names: Member) -> Value:
 
 @read
 def srandmember(view: View, key: bytes, count: int | None = None) -> Value:
-    return by_chance(view, versions.members, key, count)
+    return by_chance(view, reading.members, key, count)
 
 
 @read

@@ -11,7 +11,7 @@ from itertools import islice, product
 from typing import Annotated, NamedTuple, TypeAlias
 
 from ringwise.core.data.collections.rows import sorted_in_runs
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.types.or_list import elements as list_in
 from ringwise.core.data.types.or_map import LIST, SORTED
 from ringwise.core.data.types.or_set import MEMBER
@@ -58,10 +58,10 @@ class _Pattern(NamedTuple):
             return element if self.prefix == b"#" else None
         record = view.read(self.key_of(element))
         if self.field:
-            fields = versions.fields(record, view.wall_ms)
+            fields = reading.fields(record, view.wall_ms)
             return None if fields is None else fields.get(self.field)
-        shown = versions.visible_version(record, view.wall_ms)
-        return shown.value if shown is not None and versions.is_plain(shown) else None
+        shown = reading.visible_version(record, view.wall_ms)
+        return shown.value if shown is not None and reading.is_plain(shown) else None
 
 
 def _pattern(_view: View, word: bytes) -> _Pattern:

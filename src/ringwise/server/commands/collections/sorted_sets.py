@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Annotated
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.data.types.sorted_set import Ranked, ranked, score_of
 from ringwise.core.operations import sorted_sets
@@ -146,7 +146,7 @@ def zscan(view: View, key: Key, cursor: Cursor, options: Late[PageOptions]) -> V
 def zrandmember(
     view: View, key: Key, count: int | None = None, scores: Annotated[bool, choice(WITHSCORES=True)] = False
 ) -> Value:
-    return by_chance(view, versions.scores, key, count, _score if scores else None)
+    return by_chance(view, reading.scores, key, count, _score if scores else None)
 
 
 class WithScores(Options):

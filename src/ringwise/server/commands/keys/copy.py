@@ -14,7 +14,7 @@ from typing import Annotated
 
 from ringwise.core.config import WHOLE_BYTES
 from ringwise.core.data.collections.collection_sync import RECORD_BYTES_MAX
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.record import size_of
 from ringwise.core.data.types.or_map import LIST
 from ringwise.core.errors import CopyTooLarge
@@ -101,7 +101,7 @@ def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replace
     if (shown := view.visible(source)) is None:
         return False
     size = _place_large(view, source, target, bucket, replaces, moves=True)
-    may_follow = not (view.is_atomic or versions.is_plain(shown))
+    may_follow = not (view.is_atomic or reading.is_plain(shown))
     if not (_place(view, record, target, bucket, replaces) if size is None else size):
         return False
     if not isinstance(view, PlanView):
@@ -126,7 +126,7 @@ def _place_large(
     view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool, *, moves: bool = False
 ) -> int | None:
     """Does as `place_large` for a collection. Raises CopyTooLarge if neither way can copy it."""
-    if (shown := view.visible(source)) is None or versions.is_plain(shown):
+    if (shown := view.visible(source)) is None or reading.is_plain(shown):
         return None
     record = view.read(source)
     at_once = max(view.node.config.collection_limit(in_pages=False), WHOLE_BYTES)
@@ -150,7 +150,7 @@ def _place_large(
 
 def _place(view: View, record: bytes, target: bytes, bucket: Node | None, replaces: bool) -> bool:
     """Writes the live value of a record to the target in one step, and returns whether it was written."""
-    if (version := versions.visible_version(record, view.wall_ms)) is None:
+    if (version := reading.visible_version(record, view.wall_ms)) is None:
         return False
     flags = version.flags
     copied = partial(copied_values, record, version)

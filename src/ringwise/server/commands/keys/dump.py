@@ -11,7 +11,7 @@ from typing import Annotated, TypeAlias
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.config import WHOLE_BYTES_MAX
 from ringwise.core.data.collections.large import is_large_collection, is_only_large_collection
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.record import Sibling, size_of, state_of
 from ringwise.core.data.types import stream_rows
 from ringwise.core.data.types.hyperloglog import ESTIMATE
@@ -98,14 +98,14 @@ def dumped(
 ) -> list[Value]:
     """Returns the reply of RW.DUMP. Without a cursor, a large collection has its members only within `whole_bytes_max`."""
     reply: list[Value] = [versions.context_of(record).token(bucket.context_key(key))]
-    visible = versions.visible_version(record, wall_ms)
+    visible = reading.visible_version(record, wall_ms)
     if visible is not None:
         reply.append(_visible(visible, record, wall_ms, cursor, whole_bytes_max))
         if not cursor and not is_only_large_collection(record):
             shown = outlined_versions(bucket, record, wall_ms)
             if any(map(is_of_large_collection, shown[1:])):
                 shown = shown_versions(bucket, record, wall_ms)
-            is_first = is_large_collection(record) and not versions.is_plain(visible)  # its dot differs in an outline
+            is_first = is_large_collection(record) and not reading.is_plain(visible)  # its dot differs in an outline
             reply += [_string(each) for each in shown[is_first:] if each.dot != visible.dot]
     return reply
 
@@ -117,7 +117,7 @@ def _string(version: Sibling) -> Value:
 def _visible(version: Sibling, record: bytes, wall_ms: int, cursor: bytes | None, whole_bytes_max: int) -> Value:
     if version.content_type == ESTIMATE:
         return ["hyperloglog", version.value, version.expiry_ms, "", 0]
-    if versions.is_plain(version):
+    if reading.is_plain(version):
         return _string(version)
     kind = type_of(version)
     is_small = not is_large_collection(record)

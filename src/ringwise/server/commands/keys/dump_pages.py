@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from ringwise.core.data.collections.rows import position_of
 from ringwise.core.data.collections.selection import by_hash
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.types import stream_rows as rows
 from ringwise.core.data.types.or_list import element_of, elements
 from ringwise.core.data.types.or_map import HASH, SORTED
@@ -58,15 +58,15 @@ def members_from(kind: str, record: bytes, wall_ms: int, place: bytes) -> Iterat
     """Yields the members from `place` on, each as its place, its words in a reply, and its expiry in milliseconds or 0."""
     start = int.from_bytes(place[:8])
     if kind == "set":
-        for hashed, name in by_hash(versions.members(record, wall_ms) or (), start, MEMBERS_MAX):
+        for hashed, name in by_hash(reading.members(record, wall_ms) or (), start, MEMBERS_MAX):
             yield hashed.to_bytes(8), (name,), 0
     elif kind == "zset":
-        scores = versions.fields_in(SORTED, record, wall_ms).scores()
+        scores = reading.fields_in(SORTED, record, wall_ms).scores()
         for hashed, name in by_hash(scores, start, MEMBERS_MAX):
             if (score := scores.get(name)) is not None:
                 yield hashed.to_bytes(8), (name, b"%a" % score), 0
     elif kind == "hash":
-        fields = versions.fields_in(HASH, record, wall_ms)
+        fields = reading.fields_in(HASH, record, wall_ms)
         for hashed, name in by_hash(fields.values(), start, MEMBERS_MAX):
             if (field := fields.of(name)).exists:
                 yield hashed.to_bytes(8), (name, field.value), field.expiry_ms

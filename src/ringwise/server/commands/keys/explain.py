@@ -20,7 +20,7 @@ from ringwise.core.consistency import ALL, LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet
 from ringwise.core.data.collections.rows import position_of
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types import hyperloglog, stream_rows
@@ -52,7 +52,7 @@ def explanation_reply(
 ) -> dict[bytes | str, Value]:
     all_records = _records_of(explanation)
     merged = _merged(all_records)
-    siblings = versions.siblings(merged, wall_ms) if merged else []
+    siblings = reading.siblings(merged, wall_ms) if merged else []
     state = records.unpack(merged) if merged else records.NOTHING
     # The merge of a linearizable key is one of its copies, and may lack the actors of the others (V10).
     seen = [actor for each in map(records.unpack, all_records) for actor, _ in (*each.vector, *each.cloud)]
@@ -89,7 +89,7 @@ def explanation_reply(
 def value_reply(explanation: Explanation, topology: Topology, wall_ms: int) -> Value:
     """Returns the version that a client reads if all these copies answer, with its `kind`, or None if the key is absent."""
     merged = _merged(_records_of(explanation))
-    live = versions.visible_version(merged, wall_ms)
+    live = reading.visible_version(merged, wall_ms)
     if live is None:
         return None
     kind = type_of(live)
@@ -98,9 +98,9 @@ def value_reply(explanation: Explanation, topology: Topology, wall_ms: int) -> V
         kind = "large collection"
     elif live.content_type == hyperloglog.ESTIMATE:
         kind = "hyperloglog"
-        live = structs.replace(live, value=versions.hyperloglog_value(merged, wall_ms))
-    elif not versions.is_plain(live):
-        live = versions.siblings(merged, wall_ms)[0]
+        live = structs.replace(live, value=reading.hyperloglog_value(merged, wall_ms))
+    elif not reading.is_plain(live):
+        live = reading.siblings(merged, wall_ms)[0]
     return {**_sibling(live, Names(topology, [live.actor]), wall_ms), "kind": kind}
 
 
@@ -163,7 +163,7 @@ _MAP_ROLES = {
 
 
 def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> dict[bytes | str, Value]:
-    state = "deleted" if sibling.tombstone else "live" if versions.is_live(sibling, wall_ms) else "expired"
+    state = "deleted" if sibling.tombstone else "live" if reading.is_live(sibling, wall_ms) else "expired"
     value = b"" if sibling.tombstone else sibling.value
     content_type = sibling.content_type
     expiry_ms = sibling.expiry_ms
@@ -239,7 +239,7 @@ def _reads(owned: list[bytes], fallbacks: list[bytes], need: int, wall_ms: int) 
 
 
 def _shown(merged: bytes, wall_ms: int) -> bytes | None:
-    live = versions.visible_version(merged, wall_ms)
-    if live is not None and not versions.is_plain(live):
-        live = versions.siblings(merged, wall_ms)[0]  # GET refuses this type; this is the value in RW.GET
+    live = reading.visible_version(merged, wall_ms)
+    if live is not None and not reading.is_plain(live):
+        live = reading.siblings(merged, wall_ms)[0]  # GET refuses this type; this is the value in RW.GET
     return None if live is None else live.value

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.record import Sibling, size_of
 from ringwise.core.data.types.or_map import KINDS
 from ringwise.server.errors import SYNTAX, CommandError
@@ -24,7 +24,7 @@ def type_of(live: Sibling | None) -> str:
     if live is None:
         return "none"
     kind = KINDS.get(live.content_type)
-    return kind.name if kind is not None else "string" if versions.is_plain(live) else "set"
+    return kind.name if kind is not None else "string" if reading.is_plain(live) else "set"
 
 
 @read
@@ -59,5 +59,5 @@ def memory_usage(view: View, _name: bytes, key: Key, options: _UsageOptions) -> 
     if options.samples < 0:
         raise CommandError(SYNTAX)
     record = view.read(key)
-    is_absent = versions.visible_version(record, view.wall_ms) is None
+    is_absent = reading.visible_version(record, view.wall_ms) is None
     return None if is_absent else len(key) + size_of(record) + _OVERHEAD_BYTES

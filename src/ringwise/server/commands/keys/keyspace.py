@@ -17,7 +17,7 @@ from math import inf
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data.keys import POSITION_BITS
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.record import head_of
 from ringwise.core.fibers import wait
 from ringwise.core.keyspace.named_slots import EVERY_SLOT
@@ -57,7 +57,7 @@ def scan(call: Call, cursor: int, options: ScanOptions, slots: int) -> Value:
         found += [
             key
             for key, record in page.found
-            if not options.type or type_of(versions.visible_version(head_of(record), now.wall_ms)) == options.type
+            if not options.type or type_of(reading.visible_version(head_of(record), now.wall_ms)) == options.type
         ]
         if 2 * alive >= count or names >= SCAN_NAMES or now.now_ms >= end_ms:
             break

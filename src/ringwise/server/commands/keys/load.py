@@ -12,7 +12,7 @@ from msgspec import MsgspecError, msgpack
 
 from ringwise.core.config import WHOLE_BYTES_MAX
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.record import Sibling, size_of
 from ringwise.core.data.types import hyperloglog
 from ringwise.core.data.types.counter import is_session
@@ -96,7 +96,7 @@ def rw_place(view: View, source: Key, key: Key, context: bytes, expiry: bytes) -
     view.fetch([source])
     record = view.read(source)
     shown = view.visible(source)
-    if shown is None or versions.is_plain(shown) or source == key:
+    if shown is None or reading.is_plain(shown) or source == key:
         raise CommandError("ERR the source must be another key, with a collection")
     if expiry.lower() != b"string":
         _place_collection(view, record, shown, key, expected, integer_of(expiry, least=0))

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Annotated
 
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import contexts, versions
 from ringwise.core.data.merging.versions import Write, version_name
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.counter import INTEGER_MAX
@@ -133,7 +133,7 @@ def rw_cas(view: View, key: bytes, version: bytes, value: bytes, ttl_ms: int) ->
 
 def was_overtaken(context: Context | None, record: bytes) -> bool:
     """Returns whether someone else wrote between a read with this context and the put that has left this record."""
-    return context is not None and versions.unseen_dots(context, record) > 1
+    return context is not None and contexts.unseen_dots(context, record) > 1
 
 
 def knows_all(write: Write, siblings: list[Sibling]) -> bool:

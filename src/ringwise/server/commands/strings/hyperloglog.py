@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.types import hyperloglog
 from ringwise.core.operations import hyperloglogs
 from ringwise.server.errors import CommandError
@@ -13,7 +13,7 @@ from ringwise.wire.replies import Value
 
 
 def _estimate(record: bytes, wall_ms: int) -> bytes:
-    return versions.hyperloglog_value(record, wall_ms) or hyperloglog.EMPTY
+    return reading.hyperloglog_value(record, wall_ms) or hyperloglog.EMPTY
 
 
 @step

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.record import size_of
 from ringwise.core.slices import PACED_AT_ONCE
 from ringwise.server.execute.long_replies import REPLY_BYTES_MAX, check_reply_size
@@ -42,5 +42,5 @@ def _take_strings(records: deque[bytes], wall_ms: int) -> Iterator[bytes | None]
 
 
 def _string_in(record: bytes, wall_ms: int) -> bytes | None:
-    live = versions.visible_version(record, wall_ms)
-    return live.value if live is not None and versions.is_plain(live) else None
+    live = reading.visible_version(record, wall_ms)
+    return live.value if live is not None and reading.is_plain(live) else None

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Annotated, TypeAlias
 
-from ringwise.core.data.merging import versions
+from ringwise.core.data.merging import reading
 from ringwise.core.data.record import head_of
 from ringwise.core.errors import ConditionNotChecked
 from ringwise.core.operations import conditional as conditions
@@ -39,7 +39,7 @@ def get(view: View, key: Key) -> Value:
 
 @read(outlines=True)
 def exists(view: View, *keys: bytes) -> Value:
-    return sum(versions.visible_version(head_of(record), view.wall_ms) is not None for record in map(view.read, keys))
+    return sum(reading.visible_version(head_of(record), view.wall_ms) is not None for record in map(view.read, keys))
 
 
 class _SetOptions(Options):

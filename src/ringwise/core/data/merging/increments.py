@@ -1,0 +1,42 @@
+"""What the writes of counters need of a record, beside the rules of core/data/types/counter.py (V9)."""
+
+from ringwise.core.data import record as records
+from ringwise.core.data.causal_context import DotSet
+from ringwise.core.data.collections import collection_changes, ended_members
+from ringwise.core.data.collections.indexed_collection import as_indexed
+from ringwise.core.data.merging.versions import living_versions, merge_states, seen_dots, unseen
+from ringwise.core.data.record import Record, Sibling
+from ringwise.core.data.types import counter as counters
+
+
+def with_contributions(version: Sibling, record: bytes) -> tuple[Sibling, list[Sibling]]:
+    """Applies to a value `version` the increments and the expiry that `record` has for it (V9).
+
+    Returns a pair: the resulting version, and the versions of the record from which it was made.
+    """
+    return counters.with_contributions(version, living_versions(record))
+
+
+def with_session_version(record: bytes, version: Sibling, covered: collection_changes.Covered) -> bytes:
+    """Returns the record with `version` in place of the versions `covered`.
+
+    Unlike in other writes, the version already has its id. A client's session has chosen that id, so that a retry does not
+    count twice (V9).
+    """
+    if (indexed := as_indexed(record)) is not None and ended_members.Bulk.of(indexed).dot not in covered.cloud:
+        return collection_changes.after_write(indexed, [version], covered, merge_states)
+    state = records.unpack(record) if indexed is None else indexed.with_siblings(list(indexed.others))
+    dots = DotSet(state)
+    client = DotSet(covered)
+    siblings = [*unseen(state.siblings, client), version]
+    dots.update(client)
+    dots.add([version.dot])
+    siblings.sort(key=records.order)
+    return records.encode(Record(*dots.lists(), siblings, state.world, state.partial))
+
+
+def last_counter(record: bytes, actor: bytes) -> int:
+    """Returns the greatest counter that the record's causal context has for `actor`, the name of a writer. Returns 0 if the
+    record has seen no write of that actor.
+    """
+    return seen_dots(record).last_counters(actor).get(actor, 0)
