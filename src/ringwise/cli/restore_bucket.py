@@ -77,7 +77,7 @@ def write_bucket(backup: Backup, saved: BucketRules, target: str, mode: Mode, no
 
 
 def _copy_bucket(backup: Backup, saved: BucketRules, target: str, replace: bool, node: NodeClient) -> Result:
-    """Writes and compares the keys. Lists keep their positions, so that a later --merge does not add their elements again."""
+    """Writes and compares the keys. Lists keep their sort keys, so that a later --merge does not add their elements again."""
     try:
         with closing(_SavedBucket()) as lines, closing(Journal()) as journal:
             with progress("reading") as show:
@@ -173,7 +173,7 @@ class _SavedBucket(json_lines.FileSource):
     def __init__(self) -> None:
         super().__init__()
         self._sessions = MemberTable()  # It has the sessions of RW.INCR, by the key of their counter.
-        self._positions = MemberTable()  # It has the position of each element of a list, by its index and its key.
+        self._sort_keys = MemberTable()  # It has the sort key of each element of a list, by its index and its key.
 
     def lines_in(self, backup: Backup, bucket: Bucket, target: str, show: Callable[[int], None]) -> Iterator[bytes]:
         """Yields the lines of a saved bucket under the name `target`. `show` gets the present slot."""
@@ -188,21 +188,21 @@ class _SavedBucket(json_lines.FileSource):
                 if entry.sessions:
                     self._sessions.update({key: entry.sessions})
                 if entry.versions[0].type == "list":
-                    self._note_positions(key, record, now_ms)
+                    self._note_sort_keys(key, record, now_ms)
 
-    def _note_positions(self, key: bytes, record: bytes, now_ms: int) -> None:
+    def _note_sort_keys(self, key: bytes, record: bytes, now_ms: int) -> None:
         saved = elements(indexed_if_large(state_of(record)), now_ms)
         for index, element in enumerate(saved.each_entry() if saved else ()):
-            self._positions.update({index.to_bytes(4) + key: unpack_field(element.value)[0]})
+            self._sort_keys.update({index.to_bytes(4) + key: unpack_field(element.value)[0]})
 
     def read(self, bucket: str, keys: list[bytes]) -> Iterator[Entry]:
         for entry in super().read(bucket, keys):
-            has_positions = bytes(4) + entry.key in self._positions
-            position_at = partial(self._position_at, entry.key) if has_positions else None
-            yield entry._replace(sessions=self._sessions.get(entry.key, b""), position_at=position_at)
+            has_sort_keys = bytes(4) + entry.key in self._sort_keys
+            sort_key_at = partial(self._sort_key_at, entry.key) if has_sort_keys else None
+            yield entry._replace(sessions=self._sessions.get(entry.key, b""), sort_key_at=sort_key_at)
 
-    def _position_at(self, key: bytes, index: int) -> bytes:
-        return self._positions[index.to_bytes(4) + key]
+    def _sort_key_at(self, key: bytes, index: int) -> bytes:
+        return self._sort_keys[index.to_bytes(4) + key]
 
 
 def _entry(bucket: Bucket, key: bytes, record: bytes, now_ms: int) -> Entry:

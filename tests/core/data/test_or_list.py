@@ -12,7 +12,7 @@ from tests.core.forms import both_forms as both_forms
 
 from ringwise.core.data.collections import deltas, tree
 from ringwise.core.data.collections.collection_sync import as_sent
-from ringwise.core.data.collections.rows import position_of
+from ringwise.core.data.collections.rows import sort_key_of
 from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.validation import check_record
 from ringwise.core.data.record import decode, encode, encoded, unpack
@@ -104,8 +104,8 @@ def test_deltas_in_any_order_give_what_the_merge_of_whole_states_gives(late, mon
         for _ in range(rng.choice([1, 1, 3])):  # as in a script
             run(node, *random_operation(rng, len(shown(node))))
         with opening(NEVER):
-            by_position = reading.fields_in(LIST, encode(unpack(node.state)), NOW_MS).values()
-        assert shown(node) == [by_position[each] for each in sorted(by_position)]
+            by_sort_key = reading.fields_in(LIST, encode(unpack(node.state)), NOW_MS).values()
+        assert shown(node) == [by_sort_key[each] for each in sorted(by_sort_key)]
         for other in nodes if node.state is not before else ():
             if other is not node:
                 unread[other.name].append(as_sent(before[:8], node.state)[1] if other.state else encoded(node.state))
@@ -139,11 +139,11 @@ def test_both_sides_of_a_partition_may_pop_one_element_and_their_pushes_are_in_t
 
 
 @pytest.mark.parametrize("before", [True, False])
-def test_a_run_of_insertions_keeps_its_positions_short(before):
+def test_a_run_of_insertions_keeps_its_sort_keys_short(before):
     [node] = replicas(1)
     run(node, lists.list_push, LIMIT, False, True, b"left", b"right")
     for _ in range(200):
         run(node, lists.list_insert, LIMIT, before, b"right" if before else b"left", b"")
-    positions = list(map(position_of, elements(node.state, NOW_MS).entries(0, 999)))
-    assert len(positions) == 202 and all(a < b for a, b in pairwise(positions))
-    assert max(map(len, positions)) <= 20
+    sort_keys = list(map(sort_key_of, elements(node.state, NOW_MS).entries(0, 999)))
+    assert len(sort_keys) == 202 and all(a < b for a, b in pairwise(sort_keys))
+    assert max(map(len, sort_keys)) <= 20

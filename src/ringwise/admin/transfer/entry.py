@@ -61,8 +61,8 @@ class Entry(NamedTuple):
     context: bytes = b""  # the causal context, if the key was read from the cluster
     refusal: str = ""  # why the key cannot be imported; it has no versions then
     sessions: bytes = b""  # for a counter in a backup, a context with the increments of RW.INCR that it includes
-    # For a list of a backup, this returns the position of the element with an index. A later merge recognizes it by that.
-    position_at: Callable[[int], bytes] | None = None
+    # For a list of a backup, this returns the sort key of the element with an index. A later merge recognizes it by that.
+    sort_key_at: Callable[[int], bytes] | None = None
 
     def fingerprint(self) -> Fingerprint:
         if not self.versions:

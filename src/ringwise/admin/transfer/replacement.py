@@ -25,7 +25,7 @@ from ringwise.admin.transfer.fingerprint import wall_ms
 from ringwise.admin.transfer.members import PAGE_MEMBERS, Members, by_hash, in_order, in_pages, sizes_of
 from ringwise.client.errors import InvalidRequest
 from ringwise.client.pipeline import BATCH_BYTES
-from ringwise.core.data.types.or_list import stored_position
+from ringwise.core.data.types.or_list import stored_sort_key
 from ringwise.core.data.types.or_map import LIST
 from ringwise.core.data.types.stream_rows import ENTRIES, GROUPS
 from ringwise.core.hybrid_clock import stamp_at
@@ -73,9 +73,9 @@ def at_once(new: Entry, expected: bytes) -> Plan:
     kind = visible.type.encode()
     if visible.type == "string":
         words = _string_words(new)
-    elif new.position_at is not None:
+    elif new.sort_key_at is not None:
         kind = b"entries"
-        words = [b"%d" % visible.expiry_ms, *chain.from_iterable(_with_positions(visible, new.position_at))]
+        words = [b"%d" % visible.expiry_ms, *chain.from_iterable(_with_sort_keys(visible, new.sort_key_at))]
     else:
         words = [b"%d" % visible.expiry_ms, *chain.from_iterable(_member_words(visible))]
     yield [(b"RW.LOAD", new.key, expected, kind, *words)]
@@ -90,7 +90,7 @@ def by_temporary(new: Entry, expected: bytes, temporary: bytes) -> Plan:
         words.add(_string_words(new))
         version = Version("list", words.members)
         last_word = b"STRING"
-    yield from _fill(temporary, version, new.position_at)
+    yield from _fill(temporary, version, new.sort_key_at)
     yield [(b"RW.PLACE", temporary, new.key, expected, last_word)]
 
 
@@ -99,17 +99,17 @@ def merge_command(key: bytes, part: SavedPart) -> Words:
     return b"RW.MERGE", key, *(encoded[at : at + PIECE_BYTES] for at in range(0, len(encoded), PIECE_BYTES))
 
 
-def _fill(temporary: bytes, version: Version, position_at: Callable[[int], bytes] | None = None) -> Plan:
+def _fill(temporary: bytes, version: Version, sort_key_at: Callable[[int], bytes] | None = None) -> Plan:
     """Yields the commands that give a temporary key this value, and renew its expiry. Raises InvalidRequest if it gets lost."""
     renewal = (b"PEXPIRE", temporary, b"%d" % TEMPORARY_MS)
     if isinstance(version.value, bytes):
         yield [(b"RW.PFLOAD", temporary, version.value), renewal]
         return
     commands = COLLECTIONS[version.type]
-    if version.type == "list" and position_at is None:  # The node does the same with the list of one RW.LOAD.
-        position_at = partial(stored_position, stamp_at(wall_ms() + 1), secrets.token_bytes(4))
-    for words in _in_parts(_member_words(version) if position_at is None else _with_positions(version, position_at)):
-        if position_at is not None:
+    if version.type == "list" and sort_key_at is None:  # The node does the same with the list of one RW.LOAD.
+        sort_key_at = partial(stored_sort_key, stamp_at(wall_ms() + 1), secrets.token_bytes(4))
+    for words in _in_parts(_member_words(version) if sort_key_at is None else _with_sort_keys(version, sort_key_at)):
+        if sort_key_at is not None:
             members = list(map(Member, words[::2], words[1::2]))
             yield [merge_command(temporary, SavedPart(LIST.entry, 0, members)), renewal]
         else:
@@ -121,9 +121,9 @@ def _fill(temporary: bytes, version: Version, position_at: Callable[[int], bytes
         yield [*expiries, renewal]
 
 
-def _with_positions(version: Version, position_at: Callable[[int], bytes]) -> Iterator[Words]:
-    """Yields the position and the element of each entry of a list."""
-    return ((position_at(index), *words) for index, words in enumerate(_member_words(version)))
+def _with_sort_keys(version: Version, sort_key_at: Callable[[int], bytes]) -> Iterator[Words]:
+    """Yields the sort key and the element of each entry of a list."""
+    return ((sort_key_at(index), *words) for index, words in enumerate(_member_words(version)))
 
 
 def _string_words(entry: Entry) -> list[bytes]:

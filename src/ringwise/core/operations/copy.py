@@ -51,7 +51,7 @@ from ringwise.core.operations.working_copy import WorkingCopy
 from ringwise.core.slices import paced
 
 COPIED_AT_ONCE = 5_000  # members: a few milliseconds
-WITH_POSITIONS = 2  # the `flags` of `place` for a list whose values are whole entries (source_changes.py)
+WITH_SORT_KEYS = 2  # the `flags` of `place` for a list whose values are whole entries (source_changes.py)
 _decode_expiries = msgspec.msgpack.Decoder(list[tuple[bytes, int]]).decode
 SOURCE_STAYS = "too much was written to the source during its copy, so it stays; pause its writers"
 _INCREMENTS = CONTRIBUTION, HASH.contribution, SORTED.contribution
@@ -80,7 +80,7 @@ def copied_values(record: bytes, version: Sibling, wall_ms: int) -> list[bytes]:
 
 def copied_entries(record: bytes, wall_ms: int) -> list[bytes]:
     """Returns the elements of the list in `record`, each encoded together with the sort key that fixes its place in the list.
-    The function `place` takes these values if its `flags` are WITH_POSITIONS.
+    The function `place` takes these values if its `flags` are WITH_SORT_KEYS.
     """
     all_ = elements(record, wall_ms)
     return [each.value for each in paced(all_.each_entry(), COPIED_AT_ONCE)] if all_ else []
@@ -134,7 +134,7 @@ def place(
     elif role == sets.MEMBER:
         set_store(working_copy, bytes_max, *values)
     elif role == LIST.entry:
-        (list_store_entries if flags == WITH_POSITIONS else list_store)(working_copy, bytes_max, values)
+        (list_store_entries if flags == WITH_SORT_KEYS else list_store)(working_copy, bytes_max, values)
     elif role == STREAM.entry:
         stream_store(working_copy, bytes_max, values)
     elif role == HASH.entry and len(values) % 2:

@@ -7,7 +7,7 @@ from functools import cached_property
 
 from ringwise.core.data.collections.building import Batch, Source
 from ringwise.core.data.collections.pages import Snapshot
-from ringwise.core.data.collections.rows import Rows, decode_row, entry_in, position_of
+from ringwise.core.data.collections.rows import Rows, decode_row, entry_in, sort_key_of
 from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.merging import reading
 from ringwise.core.data.record import Dot, Sibling, order
@@ -123,7 +123,7 @@ class _Stream(Source):
         return stream_rows.Group(group.name, group.read, [cursor]).value()
 
     def summary_keys(self) -> Collection[bytes]:
-        return dict.fromkeys(map(position_of, self._stream.rows(stream_rows.GROUPS, stream_rows.GROUPS)))
+        return dict.fromkeys(map(sort_key_of, self._stream.rows(stream_rows.GROUPS, stream_rows.GROUPS)))
 
     def ending(self) -> Batch:
         return [(_HEAD_KEY, self.role, self._stream.head()._replace(epoch=stream_rows.NO_EPOCH).value())]

@@ -9,7 +9,7 @@ from itertools import islice
 from typing import TypeAlias
 
 from ringwise.core.data.collections.replaced_types import hidden_bytes
-from ringwise.core.data.collections.rows import Position, position_of
+from ringwise.core.data.collections.rows import SortKey, sort_key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.record import Sibling, size_of
 from ringwise.core.data.types import or_list
@@ -21,7 +21,7 @@ from ringwise.core.data.types.or_list import (
     inside,
     pushed,
     span,
-    stored_position,
+    stored_sort_key,
     tag_of,
 )
 from ringwise.core.data.types.or_map import LIST, entry_of, unpack_field
@@ -33,8 +33,8 @@ from ringwise.core.slices import paced, paced_if_many
 
 ELEMENT_BYTES = 64  # of the record for each element, beside its own
 
-# The elements from one position to another, but for those that were written after a stamp. A removal in parts goes on with it.
-Stretch: TypeAlias = tuple[Position, Position, int]
+# The elements from one sort key to another, but for those that were written after a stamp. A removal in parts goes on with it.
+Stretch: TypeAlias = tuple[SortKey, SortKey, int]
 WHOLE: Stretch = b"", b"\xff", 0  # 0: the stamp of the present state
 
 
@@ -184,7 +184,7 @@ def list_trim(working_copy: WorkingCopy, start: int, stop: int, most: int = 0) -
     if most and first + size - end > most:
         entry = _elements(working_copy).entry
         stamp = versions.max_stamp(working_copy.record)
-        return [(left, (position_of(entry(low)), position_of(entry(high - 1)), stamp)) for left, low, high in sides]
+        return [(left, (sort_key_of(entry(low)), sort_key_of(entry(high - 1)), stamp)) for left, low, high in sides]
     if first + size - end > AT_ONCE:
         check_removal(ends.size * (end - first) // size, first + size - end)  # a small rest travels whole
     for left, low, high in sides:
@@ -205,7 +205,7 @@ def list_set(working_copy: WorkingCopy, bytes_max: int, index: int, element: byt
     if not -len(elements) <= index < len(elements):
         raise Refused("index out of range")
     old = elements.entry(index % len(elements))
-    _write(working_copy, elements, [(ENTRY, entry_of(position_of(old), element))], [old], bytes_max, EDITED)
+    _write(working_copy, elements, [(ENTRY, entry_of(sort_key_of(old), element))], [old], bytes_max, EDITED)
 
 
 def list_insert(working_copy: WorkingCopy, bytes_max: int, before: bool, pivot: bytes, element: bytes) -> int:
@@ -218,15 +218,15 @@ def list_insert(working_copy: WorkingCopy, bytes_max: int, before: bool, pivot: 
         return -1 if elements else 0
     if 0 < (at := found[0] + (not before)) < len(elements):
         lower, upper = elements.entries(at - 1, at + 1)
-        position = inside(lower, upper, tag_of(working_copy.dots.prefix, working_copy.clock.issue()))
-        _write(working_copy, elements, [(ENTRY, entry_of(position, element))], [], bytes_max, EDITED)
+        sort_key = inside(lower, upper, tag_of(working_copy.dots.prefix, working_copy.clock.issue()))
+        _write(working_copy, elements, [(ENTRY, entry_of(sort_key, element))], [], bytes_max, EDITED)
     else:
         _add(working_copy, bytes_max, not at, [element])
     return len(elements) + 1
 
 
 def list_remove(
-    working_copy: WorkingCopy, left: bool, most: int, low: Position, high: Position, stamp: int, *equal: bytes
+    working_copy: WorkingCopy, left: bool, most: int, low: SortKey, high: SortKey, stamp: int, *equal: bytes
 ) -> tuple[int, Stretch | None]:
     """Removes the list elements whose sort keys lie between `low` and `high`, beginning at the left or the right end. An
     element's *sort key* fixes its place in the list, and does not shift as an index does.
@@ -255,18 +255,18 @@ def list_remove(
         _remove(working_copy, removed)
     if len(found) < most:
         return len(removed), None
-    at = elements.index_of(position_of(found[-1])) + (1 if left else -1)
+    at = elements.index_of(sort_key_of(found[-1])) + (1 if left else -1)
     if not start <= at < end:
         return len(removed), None
-    following = position_of(elements.entry(at))
+    following = sort_key_of(elements.entry(at))
     return len(removed), (following, high, stamp) if left else (low, following, stamp)
 
 
 def list_store(working_copy: WorkingCopy, bytes_max: int, elements: Sequence[bytes]) -> None:
     """Replaces whatever the key holds by a list of these elements."""
     stamp = working_copy.clock.issue()
-    position_at = partial(stored_position, stamp, tag_of(working_copy.dots.prefix, stamp))
-    entries = [entry_of(position_at(index), element) for index, element in enumerate(paced_if_many(elements))]
+    sort_key_at = partial(stored_sort_key, stamp, tag_of(working_copy.dots.prefix, stamp))
+    entries = [entry_of(sort_key_at(index), element) for index, element in enumerate(paced_if_many(elements))]
     list_store_entries(working_copy, bytes_max, entries)
 
 
@@ -299,25 +299,25 @@ def list_merge(
 # -- LMOVE: it finds an element, puts it into the other list, and only then drops it
 
 
-def list_peek(working_copy: WorkingCopy, left: bool) -> tuple[Position, bytes] | None:
+def list_peek(working_copy: WorkingCopy, left: bool) -> tuple[SortKey, bytes] | None:
     return _elements(working_copy).end(left)
 
 
-def list_put(working_copy: WorkingCopy, bytes_max: int, left: bool, element: bytes) -> Position:
+def list_put(working_copy: WorkingCopy, bytes_max: int, left: bool, element: bytes) -> SortKey:
     elements = _elements(working_copy)
     added = _pushed(working_copy, elements, left, [element])
     _write(working_copy, elements, added, [], bytes_max)
     return unpack_field(added[0][1])[0]
 
 
-def list_drop(working_copy: WorkingCopy, position: Position, element: bytes) -> bool:
-    """Removes the list element whose sort key is `position`, provided that it still equals `element`. Returns whether it did.
+def list_drop(working_copy: WorkingCopy, sort_key: SortKey, element: bytes) -> bool:
+    """Removes the list element whose sort key is `sort_key`, provided that it still equals `element`. Returns whether it did.
     A *sort key* fixes an element's place in the list, and does not shift as an index does.
     """
     elements = or_list.elements(working_copy.record, working_copy.wall_ms)
-    if elements is None or (at := elements.index_of(position)) == len(elements):
+    if elements is None or (at := elements.index_of(sort_key)) == len(elements):
         return False
     entry = elements.entry(at)
-    if is_there := position_of(entry) == position and element_of(entry) == element:
+    if is_there := sort_key_of(entry) == sort_key and element_of(entry) == element:
         _write(working_copy, elements, [], [entry])
     return is_there

@@ -18,7 +18,7 @@ from ringwise.core.data.merging import contexts, reading
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.types.or_map import LIST
 from ringwise.core.errors import ContextOvertaken
-from ringwise.core.operations.copy import WITH_POSITIONS, place
+from ringwise.core.operations.copy import WITH_SORT_KEYS, place
 from ringwise.core.operations.large_copy import place_body
 from ringwise.core.operations.saved_values import STRING, fingerprint, role_of, saved_siblings
 from ringwise.core.operations.working_copy import WorkingCopy
@@ -64,13 +64,13 @@ def load_collection(
 
 
 def load_entries(working_copy: WorkingCopy, expected: bytes, bytes_max: int, expiry_ms: int, *entries: bytes) -> None:
-    """Replaces the key's value by a list whose elements keep their original *positions*, the ids by which a list sorts them.
+    """Replaces the key's value by a list whose elements keep their original *sort keys*, the ids by which a list sorts them.
 
-    A later merge of the same saved list recognizes the elements by these positions. Raises ContextOvertaken if the key was
+    A later merge of the same saved list recognizes the elements by these sort keys. Raises ContextOvertaken if the key was
     written since the causal context `expected` was read.
     """
     _check_unchanged(working_copy, expected)
-    place(working_copy, True, bytes_max, expiry_ms, WITH_POSITIONS, LIST.entry.encode(), *entries)
+    place(working_copy, True, bytes_max, expiry_ms, WITH_SORT_KEYS, LIST.entry.encode(), *entries)
 
 
 def load_staged(working_copy: WorkingCopy, expected: bytes, actor: bytes, expiry_ms: int) -> None:
@@ -132,7 +132,7 @@ def restore_collection(
     verdict = judge(working_copy.record, working_copy.wall_ms, role.decode(), count, digest, replaces)
     if verdict == Verdict.WRITTEN:
         check_room(working_copy)
-        flags = WITH_POSITIONS if role.decode() == LIST.entry else 0
+        flags = WITH_SORT_KEYS if role.decode() == LIST.entry else 0
         place(working_copy, True, bytes_max, expiry_ms, flags, role, *values)
     return verdict
 

@@ -1,7 +1,7 @@
 """Merges the elements of a saved list into the present list of its key (S13).
 
-An element is known by its position, which copies, restores and undos keep. But RESTORE, an import and SORT … STORE get only the
-values, and *store* them at new positions. So an element may also be known by its value, if it is older than a stored list, or is
+An element is known by its sort key, which copies, restores and undos keep. But RESTORE, an import and SORT … STORE get only the
+values, and *store* them at new sort keys. So an element may also be known by its value, if it is older than a stored list, or is
 stored itself and meets older elements. The n-th saved element with a value is present if n such elements have that value.
 A push never stands for an earlier push, so a list keeps equal elements that clients have pushed.
 """
@@ -34,9 +34,9 @@ Spans: TypeAlias = tuple[range, ...]  # These are indexes of the present list.
 
 
 def merge_elements(working_copy: WorkingCopy, bytes_max: int, part: SavedPart) -> None:
-    """Inserts the saved elements that the key's list lacks, each at its saved position.
+    """Inserts the saved elements that the key's list lacks, each at its saved sort key.
 
-    Positions follow from the time of the push. So elements that were pushed after the save stay at the ends of the list.
+    Sort keys follow from the time of the push. So elements that were pushed after the save stay at the ends of the list.
     Pushed elements that are older than a stored list go before it.
     """
     present = elements(working_copy.record, working_copy.wall_ms)
@@ -54,23 +54,23 @@ def merge_elements(working_copy: WorkingCopy, bytes_max: int, part: SavedPart) -
         for member in members:
             if not 0 < member.occurrence <= counts[member.value]:
                 is_in_place = not spans or member.name.startswith((RETURNED, STORED))
-                position = member.name if is_in_place else RETURNED + member.name
-                absent[position] = entry_of(position, member.value)
+                sort_key = member.name if is_in_place else RETURNED + member.name
+                absent[sort_key] = entry_of(sort_key, member.value)
     if absent:
         list_merge(working_copy, bytes_max, [*absent.values()])
 
 
-def _has(present: Elements, position: bytes) -> bool:
-    at = present.index_of(position)
-    return at < len(present) and present.entry(at).value.startswith(pack_field(position))
+def _has(present: Elements, sort_key: bytes) -> bool:
+    at = present.index_of(sort_key)
+    return at < len(present) and present.entry(at).value.startswith(pack_field(sort_key))
 
 
-def _may_have_copies(present: Elements, stored: range, position: bytes) -> Spans:
-    """Returns where the present list may have the element of this position at another position."""
-    is_stored = position.startswith(STORED)
+def _may_have_copies(present: Elements, stored: range, sort_key: bytes) -> Spans:
+    """Returns where the present list may have the element of this sort key at another sort key."""
+    is_stored = sort_key.startswith(STORED)
     if not (stored or is_stored):
         return ()
-    stamp = stamp_in(position)
+    stamp = stamp_in(sort_key)
     own_start, own_end = map(present.index_of, bounds_of_stores(stamp))
     spans = [range(own_end, stored.stop)]
     if is_stored:

@@ -31,7 +31,7 @@ from ringwise.core.data.types.counter import (
     has_expired,
     number_of,
 )
-from ringwise.core.data.types.or_list import EDITED, is_position, tag_of
+from ringwise.core.data.types.or_list import EDITED, is_sort_key, tag_of
 from ringwise.core.data.types.or_map import (
     FIELD_EXPIRY_MS_MAX,
     HASH,
@@ -114,7 +114,7 @@ def _fits(role: str, member: Member) -> bool:
         is_score = len(member.value) == len(score_bytes(0)) and not isnan(score_from(member.value))
         return is_score and bool(member.origins) and not member.expiry_ms
     if role == LIST.entry:
-        return is_position(member.name, EDITED)
+        return is_sort_key(member.name, EDITED)
     if role == STREAM.entry:
         return stream_rows.is_valid(member.value)
     return role == MEMBER or (role == hyperloglog.ESTIMATE and hyperloglog.is_valid(member.value))

@@ -39,7 +39,7 @@ SavedSibling: TypeAlias = tuple[bytes, str, Number, Number]  # It has value, con
 
 
 class Member(Struct, array_like=True, gc=False):
-    """A member of a set or sorted set, a field, an element with its position, a row of a stream, or a number without a name."""
+    """A member of a set or sorted set, a field, an element with its sort key, a row of a stream, or a number without a name."""
 
     name: bytes
     value: bytes = b""
@@ -48,7 +48,7 @@ class Member(Struct, array_like=True, gc=False):
         Number
     ] = ()  # These stamps identify a number: the origins of a counter (V9), or else that of the value.
     is_counter: bool = False  # It was never set, but has begun at zero.
-    # This is 1 for the first element of a list with this value, and so on. With 0, only its position counts.
+    # This is 1 for the first element of a list with this value, and so on. With 0, only its sort key counts.
     occurrence: Number = 0
 
 
@@ -141,7 +141,7 @@ def fingerprint(record: bytes, shown: Sibling, wall_ms: int, members_max: int | 
     digest = xxh3_128_intdigest(msgpack.encode((role, shown.expiry_ms)))
     for member in paced(islice(members, None if members_max is None else members_max + 1)):
         count += 1
-        if role == LIST.entry:  # A client sees the order of the elements, but not their positions.
+        if role == LIST.entry:  # A client sees the order of the elements, but not their sort keys.
             compared: object = count, member.value
         elif role == STREAM.entry:
             compared = _without_time(member.value)

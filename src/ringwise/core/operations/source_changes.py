@@ -16,7 +16,7 @@ from msgspec import msgpack
 
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.collections.large import changed_members, changes_unseen_by
-from ringwise.core.data.collections.rows import position_of
+from ringwise.core.data.collections.rows import sort_key_of
 from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types import stream_rows
@@ -105,7 +105,7 @@ def _rows_in(role: str, record: bytes, wall_ms: int) -> Elements:
 
 def _row_at(rows: Elements, name: bytes) -> Sibling | None:
     at = rows.index_of(name)
-    return row if at < rows.size and position_of(row := rows.entry(at)) == name else None
+    return row if at < rows.size and sort_key_of(row := rows.entry(at)) == name else None
 
 
 # -- at the source

@@ -1,7 +1,7 @@
 """The versions of each member of a large collection, in a tree (tree.py). They stay encoded until one is asked for.
 
 set, hash, sorted set   key: hash of the name u64 | name     the cursors of SSCAN and its kin go by this hash
-list, stream            key: the name, which is a position
+list, stream            key: the name, which is a sort key
 
 value   msgpack [version, …], sorted. There are several after concurrent writes, and in a field that was incremented
 """
@@ -23,7 +23,7 @@ from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.record import Sibling, pack
 from ringwise.core.data.types.counter import age_key
 
-Position: TypeAlias = bytes
+SortKey: TypeAlias = bytes
 Row: TypeAlias = tuple[Sibling, ...]
 
 SORTED_AT_ONCE = 1_000
@@ -32,7 +32,7 @@ value_of = attrgetter("value")
 decode_row = msgpack.Decoder(Row).decode
 
 
-def position_of(entry: Sibling) -> Position:
+def sort_key_of(entry: Sibling) -> SortKey:
     value = entry.value
     return value[4 : 4 + int.from_bytes(value[:4], "big")]
 
@@ -128,8 +128,8 @@ class Rows(Tree, Mapping[bytes, Row]):
 
 
 class ListRows(Rows):
-    """Is the tree of a list or a stream. It maps each *position*, the sort key of an element, to the versions of that
-    element. The *entry* of a position is its newest version, which clients see.
+    """Is the tree of a list or a stream. It maps each *sort key*, the sort key of an element, to the versions of that
+    element. The *entry* of a sort key is its newest version, which clients see.
     """
 
     __slots__ = ()
@@ -162,17 +162,17 @@ class DecodedListRows(Struct, gc=False):
 
     _entries: Sequence[Sibling]
     size: int
-    _rows: Mapping[Position, Sequence[Sibling]]  # it may lack those with one version
+    _rows: Mapping[SortKey, Sequence[Sibling]]  # it may lack those with one version
 
     @classmethod
-    def of(cls, rows: Mapping[Position, Sequence[Sibling]]) -> DecodedListRows:
-        return cls([max(rows[position], key=age_key) for position in sorted(rows)], len(rows), rows)
+    def of(cls, rows: Mapping[SortKey, Sequence[Sibling]]) -> DecodedListRows:
+        return cls([max(rows[sort_key], key=age_key) for sort_key in sorted(rows)], len(rows), rows)
 
-    def get(self, position: Position, default: Row) -> Row:
-        return tuple(self._rows.get(position, default))
+    def get(self, sort_key: SortKey, default: Row) -> Row:
+        return tuple(self._rows.get(sort_key, default))
 
-    def count_before(self, position: Position) -> int:
-        return bisect_left(self._entries, position, key=position_of)
+    def count_before(self, sort_key: SortKey) -> int:
+        return bisect_left(self._entries, sort_key, key=sort_key_of)
 
     def entry(self, rank: int) -> Sibling:
         return self._entries[rank]

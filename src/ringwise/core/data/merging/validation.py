@@ -126,7 +126,7 @@ def _is_valid(version: Sibling) -> bool:
     if or_map.pack_field(name, rest) != value:
         return False
     if role == or_map.LIST.entry:
-        return or_list.is_position(name, version.flags) and rest.startswith(b"\0")
+        return or_list.is_sort_key(name, version.flags) and rest.startswith(b"\0")
     if role == or_map.STREAM.entry:
         return not version.flags and stream_rows.is_valid(value)
     if role == or_map.FIELD_EXPIRY:

@@ -61,8 +61,8 @@ def _sorted_set(siblings: Sequence[Sibling], wall_ms: int) -> tuple[str, bytes]:
 
 
 def _list(siblings: Sequence[Sibling], wall_ms: int) -> tuple[str, bytes]:
-    by_position = maps.Fields(maps.LIST, siblings, wall_ms).values()
-    return LIST_TYPE, msgspec.json.encode([_text(element) for _, element in sorted(by_position.items())])
+    by_sort_key = maps.Fields(maps.LIST, siblings, wall_ms).values()
+    return LIST_TYPE, msgspec.json.encode([_text(element) for _, element in sorted(by_sort_key.items())])
 
 
 def _stream(siblings: Sequence[Sibling], wall_ms: int) -> tuple[str, bytes]:

@@ -1,11 +1,11 @@
-"""Lists that merge (V9): a hash (or_map.py) whose fields are *positions*, shown in the order of these.
+"""Lists that merge (V9): a hash (or_map.py) whose fields are *sort keys*, shown in the order of these.
 
-    position   path | tag        path: at an end, the stamp of the push, negative on the left; in the middle, as long as needed
-                                 tag: 8 bytes that stand for the write, so two pushes at the same time get different positions
+    sort key   path | tag        path: at an end, the stamp of the push, negative on the left; in the middle, as long as needed
+                                 tag: 8 bytes that stand for the write, so two pushes at the same time get different sort keys
     stored     a list that is written as a whole, as by RESTORE, lies between all left and all right pushes:
                middle | 2 | stamp of the write | tag | index
 
-Positions are compared as fractions of bytes, so there is room between any two (Weiss et al. 2009, Logoot). A pop removes the
+Sort keys are compared as fractions of bytes, so there is room between any two (Weiss et al. 2009, Logoot). A pop removes the
 versions that it has seen. So a partition loses no element, and one may be popped on both sides. The pushes of both sides end up
 in the order of their stamps.
 """
@@ -21,7 +21,7 @@ from xxhash import xxh3_64_intdigest
 from ringwise.core.data import record as records
 from ringwise.core.data.collections.indexed_collection import as_indexed
 from ringwise.core.data.collections.pages import Snapshot
-from ringwise.core.data.collections.rows import DecodedListRows, ListRows, Position, Row, position_of, value_of
+from ringwise.core.data.collections.rows import DecodedListRows, ListRows, Row, SortKey, sort_key_of, value_of
 from ringwise.core.data.merging import reading
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.types.counter import EXPIRY, has_expired
@@ -29,40 +29,40 @@ from ringwise.core.data.types.or_map import LIST, Fields, Kind, entry_of
 from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE
 
 ENTRY = LIST.entry
-# The flags of an entry that LSET, LINSERT, a copy or a store has written. Any other has a position of the usual length, which
-# it shares with no other such entry. So the values of those sort as their positions do.
+# The flags of an entry that LSET, LINSERT, a copy or a store has written. Any other has a sort key of the usual length, which
+# it shares with no other such entry. So the values of those sort as their sort keys do.
 EDITED = 1
 
 _PATH_BYTES = 9
 _TAG_BYTES = 8
 _MIDDLE = 1 << 8 * _PATH_BYTES - 1
-_ENTRY_BYTES = len(entry_of(b"", b""))  # beside its position and its element
-# The value of a pushed entry begins with the length of its position, the position, and one more byte.
+_ENTRY_BYTES = len(entry_of(b"", b""))  # beside its sort key and its element
+# The value of a pushed entry begins with the length of its sort key, the sort key, and one more byte.
 _HEAD = entry_of(bytes(_PATH_BYTES + _TAG_BYTES), b"")
 _LENGTH = _HEAD[: _ENTRY_BYTES - 1]
 _BEFORE_ELEMENT = _HEAD[-1:]
 _ELEMENT_AT = len(_HEAD)
 _PATH = slice(len(_LENGTH), len(_LENGTH) + _PATH_BYTES)  # of the value of an entry
 _STEPS = 256  # an insertion takes one of so many parts of the room
-# A merge puts this before a position, to place it before the stored ones.
+# A merge puts this before a sort key, to place it before the stored ones.
 RETURNED = _MIDDLE.to_bytes(_PATH_BYTES) + b"\1"
 STORED = _MIDDLE.to_bytes(_PATH_BYTES) + b"\2"
 STORED_END = _MIDDLE.to_bytes(_PATH_BYTES) + b"\3"
 _STORED_STAMP = slice(len(STORED), len(STORED) + 8)
-_NONE: Mapping[Position, Row] = {}
+_NONE: Mapping[SortKey, Row] = {}
 
 
 class Elements:
     """Is an immutable view of the elements of a list, from left to right.
 
-    Each element is stored in an *entry*, which is a version with the element's bytes and its position. A *position* is a byte
+    Each element is stored in an *entry*, which is a version with the element's bytes and its sort key. A *sort key* is a byte
     string that serves as the element's sort key. Unlike an index, it never changes. A *row* has all concurrent entries of one
-    position. A *member tombstone* is a version that records only that elements were removed, and when.
+    sort key. A *member tombstone* is a version that records only that elements were removed, and when.
     """
 
     __slots__ = ("_fields", "_has_concurrent", "_others", "_rows", "size")
     kind: ClassVar[Kind] = LIST
-    # Gets the position from an entry's value. It is set only if entries without flags may share their position.
+    # Gets the sort key from an entry's value. It is set only if entries without flags may share their sort key.
     name_in: ClassVar[itemgetter[slice] | None] = None
 
     def __init__(
@@ -118,7 +118,7 @@ class Elements:
     def _by_fields(cls, record: bytes, wall_ms: int) -> Self | None:
         """Returns the list in a record, or None if the key has another type.
 
-        It reads the list like a hash whose field names are the positions. That is slower than the usual way of `of`, but it
+        It reads the list like a hash whose field names are the sort keys. That is slower than the usual way of `of`, but it
         handles expiries, deletions and concurrent versions.
         """
         if not reading.allows_type(cls.kind.entry, record, wall_ms):
@@ -147,13 +147,13 @@ class Elements:
         """
         if isinstance(self._rows, ListRows):
             return self._rows
-        return ListRows.of({position_of(each): (each,) for each in self.each_entry()}, Snapshot())
+        return ListRows.of({sort_key_of(each): (each,) for each in self.each_entry()}, Snapshot())
 
     def entry(self, at: int) -> Sibling:
         return self._rows.entry(at)
 
     def versions_of(self, entry: Sibling) -> Row:
-        return self._rows.get(position_of(entry), (entry,)) if self._has_concurrent else (entry,)
+        return self._rows.get(sort_key_of(entry), (entry,)) if self._has_concurrent else (entry,)
 
     def between(self, start: int, end: int) -> list[bytes]:
         return [element_of(each) if each.flags else each.value[_ELEMENT_AT:] for each in self.entries(start, end)]
@@ -166,13 +166,13 @@ class Elements:
         """Returns the entry at the left or the right end of the list, which must not be empty."""
         return self._rows.entry(0 if left else self.size - 1)
 
-    def end(self, left: bool) -> tuple[Position, bytes] | None:
-        """Returns the position and the element at the left or the right end of the list, or None if the list is empty."""
-        return (position_of(last := self.last(left)), element_of(last)) if self.size else None
+    def end(self, left: bool) -> tuple[SortKey, bytes] | None:
+        """Returns the sort key and the element at the left or the right end of the list, or None if the list is empty."""
+        return (sort_key_of(last := self.last(left)), element_of(last)) if self.size else None
 
-    def index_of(self, position: Position) -> int:
-        """Returns how many elements come before this position."""
-        return self._rows.count_before(position)
+    def index_of(self, sort_key: SortKey) -> int:
+        """Returns how many elements come before this sort key."""
+        return self._rows.count_before(sort_key)
 
     def find(self, element: bytes, start: int, end: int, backwards: bool = False) -> Iterator[tuple[int, Sibling]]:
         """Yields the index and the entry of each occurrence of `element`, from index `start` up to, but not including, `end`.
@@ -182,7 +182,7 @@ class Elements:
         ending = _BEFORE_ELEMENT + element
         for each in self._rows.entries(start, end, backwards, ending):
             if each.value.endswith(ending) and element_of(each) == element:
-                yield self.index_of(position_of(each)), each
+                yield self.index_of(sort_key_of(each)), each
 
     def change(self, adds: bool, removed: Sequence[Sibling]) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
         """Returns the versions that a change of the list writes beside its new entries, and all versions that the change
@@ -220,7 +220,7 @@ elements = Elements.of
 
 
 def element_of(entry: Sibling) -> bytes:
-    return entry.value[_ENTRY_BYTES + len(position_of(entry)) :]
+    return entry.value[_ENTRY_BYTES + len(sort_key_of(entry)) :]
 
 
 def span(start: int, stop: int, size: int) -> tuple[int, int]:
@@ -262,38 +262,38 @@ def pushed(
     ]
 
 
-def stored_position(stamp: int, tag: bytes, index: int) -> Position:
-    """Returns the position of an element of a list that is written as a whole, without its earlier positions."""
+def stored_sort_key(stamp: int, tag: bytes, index: int) -> SortKey:
+    """Returns the sort key of an element of a list that is written as a whole, without its earlier sort keys."""
     return b"".join((STORED, stamp.to_bytes(8), tag[:4], index.to_bytes(4), b"\1"))
 
 
-def stamp_in(position: Position) -> int:
-    """Returns the stamp of the push or the store that has made a position. For an insertion, it is near that of a neighbour."""
-    position = position.removeprefix(RETURNED)
-    if position.startswith(STORED):
-        return int.from_bytes(position[_STORED_STAMP])
-    return min(abs(_path(position, _PATH_BYTES) - _MIDDLE), 2**64 - 1)
+def stamp_in(sort_key: SortKey) -> int:
+    """Returns the stamp of the push or the store that has made a sort key. For an insertion, it is near that of a neighbour."""
+    sort_key = sort_key.removeprefix(RETURNED)
+    if sort_key.startswith(STORED):
+        return int.from_bytes(sort_key[_STORED_STAMP])
+    return min(abs(_path(sort_key, _PATH_BYTES) - _MIDDLE), 2**64 - 1)
 
 
-def bounds_of_stores(stamp: int) -> tuple[Position, Position]:
-    """Returns the positions between which the elements lie that were stored with this stamp."""
+def bounds_of_stores(stamp: int) -> tuple[SortKey, SortKey]:
+    """Returns the sort keys between which the elements lie that were stored with this stamp."""
     return STORED + stamp.to_bytes(8), STORED + min(stamp + 1, 2**64 - 1).to_bytes(8)
 
 
-def bounds_of_pushes(stamp: int) -> tuple[Position, Position]:
-    """Returns the positions between which the elements lie that were pushed before this stamp."""
+def bounds_of_pushes(stamp: int) -> tuple[SortKey, SortKey]:
+    """Returns the sort keys between which the elements lie that were pushed before this stamp."""
     return (_MIDDLE - stamp).to_bytes(_PATH_BYTES), (_MIDDLE + stamp).to_bytes(_PATH_BYTES)
 
 
-def inside(lower: Sibling, upper: Sibling, tag: bytes) -> Position:
+def inside(lower: Sibling, upper: Sibling, tag: bytes) -> SortKey:
     """Returns the sort key for a list element that is inserted between the neighbours `lower` and `upper`.
 
     The key ends with `tag`, which is unique to the write. The key is close to that of the newer neighbour, which leaves most
     of the gap free for a series of insertions in one direction.
     """
     size = _PATH_BYTES
-    low = position_of(lower)
-    high = position_of(upper)
+    low = sort_key_of(lower)
+    high = sort_key_of(upper)
     while (room := _path(high, size) - _path(low, size)) < 2:
         size += 1
     step = max(1, room // _STEPS)
@@ -301,16 +301,16 @@ def inside(lower: Sibling, upper: Sibling, tag: bytes) -> Position:
     return path.to_bytes(size, "big") + tag
 
 
-def is_position(position: bytes, flags: int) -> bool:
-    """Returns whether a node can have made `position` as the sort key of a list element.
+def is_sort_key(sort_key: bytes, flags: int) -> bool:
+    """Returns whether a node can have made `sort_key` as the sort key of a list element.
 
     `flags` is not 0 if the element was inserted, overwritten or copied. Only then may the key be longer than usual. A valid
     key also leaves room for further keys on both sides.
     """
-    is_far = abs(_path(position, _PATH_BYTES) - _MIDDLE) > _MIDDLE // 2
-    longer = len(position) - _PATH_BYTES - _TAG_BYTES
-    return (longer >= 0 if flags else not longer) and position[-1] != 0 and not is_far
+    is_far = abs(_path(sort_key, _PATH_BYTES) - _MIDDLE) > _MIDDLE // 2
+    longer = len(sort_key) - _PATH_BYTES - _TAG_BYTES
+    return (longer >= 0 if flags else not longer) and sort_key[-1] != 0 and not is_far
 
 
-def _path(position: Position, size: int) -> int:
-    return int.from_bytes(position[:size].ljust(size, b"\0"), "big")
+def _path(sort_key: SortKey, size: int) -> int:
+    return int.from_bytes(sort_key[:size].ljust(size, b"\0"), "big")

@@ -156,7 +156,7 @@ class Range(msgspec.Struct, frozen=True):
         elif all_ and all_[0][0] != all_[-1][0]:
             return None
         else:
-            first, end = _bytes_positions(all_, _bytes_limit(self.start), _bytes_limit(self.stop))
+            first, end = _ranks_by_bytes(all_, _bytes_limit(self.start), _bytes_limit(self.stop))
         if self.offset < 0 or first >= end:
             return 0, 0
         count = end - first if self.count < 0 else self.count
@@ -171,7 +171,7 @@ class Range(msgspec.Struct, frozen=True):
         if self.by == SCORE:
             first, end = self._scores(all_)
         elif all_ and all_[0][0] == all_[-1][0]:
-            first, end = _bytes_positions(all_, _bytes_limit(self.start), _bytes_limit(self.stop))
+            first, end = _ranks_by_bytes(all_, _bytes_limit(self.start), _bytes_limit(self.stop))
         else:
             return self.counted(all_)[0]
         return max(0, end - first)
@@ -220,7 +220,7 @@ def _slice(all_: Ranked, first: int, end: int, *, reverse: bool = False) -> list
     return chosen[::-1] if reverse else chosen
 
 
-def _bytes_positions(all_: Ranked, lower: tuple[bytes, bytes], upper: tuple[bytes, bytes]) -> tuple[int, int]:
+def _ranks_by_bytes(all_: Ranked, lower: tuple[bytes, bytes], upper: tuple[bytes, bytes]) -> tuple[int, int]:
     """Returns (first rank, last rank + 1) of the members of a sorted set that lie between two limits, as in `ZRANGEBYLEX`.
 
     Each limit is a pair of a sign, such as `[`, and the bytes behind it. All members of the set must have the same score.

@@ -117,11 +117,11 @@ def _move(
     if end and is_outline(view.read(source)):
         end = view.ask(source, lists.list_peek, from_left)
     while end:
-        position, element = end
+        sort_key, element = end
         copy = view.ask(target, lists.list_put, view.collection_bytes_max, to_left, element)
         view.insist()
         with after_writes(1, "of 2 keys were written"):
-            dropped = _drop(view, source, position, element)
+            dropped = _drop(view, source, sort_key, element)
             if dropped is True:
                 return element
             if not view.ask(target, lists.list_drop, copy, element):  # another client has the copy by now
@@ -134,10 +134,10 @@ def _move(
     return None
 
 
-def _drop(view: View, key: bytes, position: bytes, element: bytes) -> bool | Failure:
+def _drop(view: View, key: bytes, sort_key: bytes, element: bytes) -> bool | Failure:
     """Removes an element, and returns whether it was still there, or the Failure if the step was refused."""
     try:
-        return view.ask(key, lists.list_drop, position, element)
+        return view.ask(key, lists.list_drop, sort_key, element)
     except Failure as failure:
         if not is_refusal(failure):
             raise

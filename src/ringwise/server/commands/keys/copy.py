@@ -19,7 +19,7 @@ from ringwise.core.data.record import size_of
 from ringwise.core.data.types.or_map import LIST
 from ringwise.core.errors import CopyTooLarge
 from ringwise.core.operations.copy import (
-    WITH_POSITIONS,
+    WITH_SORT_KEYS,
     copied_entries,
     copied_values,
     has_later_increments,
@@ -154,8 +154,8 @@ def _place(view: View, record: bytes, target: bytes, bucket: Node | None, replac
         return False
     flags = version.flags
     copied = partial(copied_values, record, version)
-    if version.content_type == LIST.entry:  # S13: a merge knows the elements by their positions.
-        flags = WITH_POSITIONS
+    if version.content_type == LIST.entry:  # S13: a merge knows the elements by their sort keys.
+        flags = WITH_SORT_KEYS
         copied = partial(copied_entries, record)
     values = view.at_length(copied, view.wall_ms)
     limit = view.node.config.collection_limit((bucket or view).bucket.has_pages)

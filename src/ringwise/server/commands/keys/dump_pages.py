@@ -1,6 +1,6 @@
 """The pages in which RW.DUMP returns a collection. They are bounded in members and in bytes.
 
-A cursor has the *place* of the next member: the hash of its name, or its position in a list or a stream. So it means the same on
+A cursor has the *place* of the next member: the hash of its name, or its sort key in a list or a stream. So it means the same on
 every node and after any change, and the pages have each member that stays in its place throughout.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from ringwise.core.data.collections.rows import position_of
+from ringwise.core.data.collections.rows import sort_key_of
 from ringwise.core.data.collections.selection import by_hash
 from ringwise.core.data.merging import reading
 from ringwise.core.data.types import stream_rows as rows
@@ -72,7 +72,7 @@ def members_from(kind: str, record: bytes, wall_ms: int, place: bytes) -> Iterat
                 yield hashed.to_bytes(8), (name, field.value), field.expiry_ms
     elif found := elements(record, wall_ms) if kind == "list" else stream_in(record, wall_ms):
         for entry in map(found.entry, range(found.index_of(place), len(found))):
-            yield position_of(entry), (element_of(entry) if kind == "list" else entry.value,), 0
+            yield sort_key_of(entry), (element_of(entry) if kind == "list" else entry.value,), 0
 
 
 def _with_groups(stream: Stream, values: list[bytes], *, is_last: bool) -> list[bytes]:

@@ -19,7 +19,7 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import ALL, LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG, ONE, QUORUM, STRONG
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet
-from ringwise.core.data.collections.rows import position_of
+from ringwise.core.data.collections.rows import sort_key_of
 from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.record import Sibling
@@ -117,7 +117,7 @@ def _in_order(siblings: list[Sibling]) -> list[Sibling]:
     """Sorts versions for display: the newest first, and then the elements of a list or a stream in their own order."""
     by_age = sorted(siblings, key=lambda each: (each.stamp, each.actor), reverse=True)
     return sorted(
-        by_age, key=lambda each: position_of(each) if each.content_type in (LIST.entry, STREAM.entry) else b""
+        by_age, key=lambda each: sort_key_of(each) if each.content_type in (LIST.entry, STREAM.entry) else b""
     )
 
 

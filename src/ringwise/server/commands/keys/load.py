@@ -16,7 +16,7 @@ from ringwise.core.data.merging import reading
 from ringwise.core.data.record import Sibling, size_of
 from ringwise.core.data.types import hyperloglog
 from ringwise.core.data.types.counter import is_session
-from ringwise.core.data.types.or_list import EDITED, is_position
+from ringwise.core.data.types.or_list import EDITED, is_sort_key
 from ringwise.core.data.types.or_map import HASH, LIST, SORTED, STREAM, entry_of, score_bytes
 from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.errors import BadContext, CopyTooLarge, OverLimit, ValueTooLong, WrongType
@@ -142,15 +142,15 @@ def _check_size(record: bytes) -> None:
 
 
 def _entries(words: Sequence[bytes]) -> list[bytes]:
-    """Returns the entries of a list for words that are a position and an element in turn. Raises CommandError."""
-    positions = words[::2]
+    """Returns the entries of a list for words that are a sort key and an element in turn. Raises CommandError."""
+    sort_keys = words[::2]
     if (
         len(words) % 2
-        or len(set(positions)) < len(positions)
-        or not all(is_position(each, EDITED) for each in positions)
+        or len(set(sort_keys)) < len(sort_keys)
+        or not all(is_sort_key(each, EDITED) for each in sort_keys)
     ):
         raise CommandError(SYNTAX)
-    return [entry_of(*pair) for pair in zip(positions, words[1::2], strict=True)]
+    return [entry_of(*pair) for pair in zip(sort_keys, words[1::2], strict=True)]
 
 
 def _expected(view: View, key: bytes, context: bytes) -> bytes:
