@@ -13,9 +13,7 @@ _ORDINARY = 1 << 63
 
 
 def ballot_of(stamp: int, proposer: bytes) -> bytes:
-    """Returns the Paxos ballot with the timestamp `stamp`. `proposer` is the id of a node, followed by a random number that
-    the node has drawn at its start.
-    """
+    """Returns the ballot with this stamp. `proposer` is the id of a node, followed by the random number of its run."""
     return (stamp | _ORDINARY).to_bytes(8, "big") + proposer
 
 

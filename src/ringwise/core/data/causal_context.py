@@ -77,11 +77,7 @@ class HasDots(Protocol):
 
 
 class Progress(msgspec.Struct, frozen=True, gc=False):
-    """Says which changes a state of a key contains: all changes whose dots are in `vector` or `cloud`, except the missing
-    ones.
-
-    A *dot* is the id of a change: its writer and a counter. `vector` is a version vector, and `cloud` has the dots that lie
-    beyond a gap in a writer's counters.
+    """The changes that a state contains: all whose dots are in `vector` or `cloud`, except the missing ones.
 
     A change is *missing* if the state has seen its dot, but lacks some of its effects. That happens if a later change that
     replaces it, or an answer about a single member, arrived first (V3).
@@ -124,11 +120,7 @@ class Progress(msgspec.Struct, frozen=True, gc=False):
 
 
 class DotSet:
-    """Is a mutable set of dots. A *dot* is the id of a version: its writer, called the *actor*, and a counter.
-
-    The version vector `vector` stands for each actor's dots from 1 up to the first gap. The set `cloud` has the dots beyond a
-    gap.
-    """
+    """A mutable set of dots, as a version vector and a cloud."""
 
     __slots__ = ("cloud", "vector")
 
@@ -140,7 +132,7 @@ class DotSet:
         return counter <= self.vector.get(actor, 0) or (actor, counter) in self.cloud
 
     def update(self, other: DotSet) -> None:
-        """Adds all dots of the other set. If they fill a gap, the dots behind it move from the cloud into the vector."""
+        """Adds all dots of the other set."""
         vector = self.vector
         for actor, counter in other.vector.items():
             if counter > vector.get(actor, 0):
@@ -150,9 +142,7 @@ class DotSet:
             self._compact()
 
     def add(self, dots: Iterable[Dot]) -> None:
-        """Adds dots, which must be in ascending order. A dot extends the vector if it is its actor's next one, and goes into
-        the cloud if it lies beyond a gap.
-        """
+        """Adds dots, which must be in ascending order."""
         if self.cloud:
             self.cloud.update(dots)
             self._compact()
@@ -166,9 +156,7 @@ class DotSet:
                 self.cloud.add((actor, counter))
 
     def remove(self, dots: Iterable[Dot]) -> None:
-        """Removes dots. A dot that is removed from the vector leaves a gap, so the later dots of its actor move into the
-        cloud.
-        """
+        """Removes dots. One from the vector leaves a gap, so the later dots of its actor move into the cloud."""
         for actor, counter in dots:
             reached = self.vector.get(actor, 0)
             self.cloud.discard((actor, counter))
@@ -178,7 +166,6 @@ class DotSet:
         self.vector = {actor: counter for actor, counter in self.vector.items() if counter}
 
     def has_actor(self, actor: bytes) -> bool:
-        """Returns whether the set has any dot of this actor."""
         return actor in self.vector or any(other == actor for other, _ in self.cloud)
 
     def last_counters(self, prefix: bytes) -> dict[bytes, int]:

@@ -50,9 +50,7 @@ _pack_head = Struct(f">H{BUCKET_BYTES}s{HASH_BYTES}s").pack  # it cuts longer by
 
 
 class BucketIncarnation(msgspec.Struct, frozen=True):
-    """Names a *bucket*, which is a Redis database, and its *incarnation*, a number that each `FLUSHDB` increases. Records
-    from an earlier incarnation no longer count.
-    """
+    """A bucket's number and its incarnation, which each `FLUSHDB` increases. Records of an earlier one no longer count."""
 
     number: int
     incarnation: int
@@ -75,32 +73,22 @@ HINTS = BucketIncarnation(0xFFFF, 0)  # behind all buckets of users, and never f
 
 
 def first_incarnation(engine: str) -> int:
-    """Returns the first *incarnation* of a new bucket: a number that prefixes its keys, and that each `FLUSHDB` increases.
-    The upper two bits of the number name the storage engine.
-    """
+    """Returns the incarnation of a new bucket, whose upper two bits name its storage engine."""
     return ENGINES.index(engine) << ENGINE_SHIFT | 1
 
 
 def is_btree_row(row_key: bytes) -> bool:
-    """Returns whether a key belongs to a bucket with the storage engine `btree`. `row_key` is the key with its bucket's
-    prefix, or only that prefix.
-    """
+    """Returns whether a row key, or a bucket's prefix, belongs to a bucket with the engine `btree`."""
     return row_key[BUCKET_NUMBER_BYTES] >> 6 == 1
 
 
 def is_memory_row(row_key: bytes) -> bool:
-    """Returns whether a key belongs to a bucket with the storage engine `memory`. `row_key` is the key with its bucket's
-    prefix, or only that prefix.
-    """
+    """Returns whether a row key, or a bucket's prefix, belongs to a bucket with the engine `memory`."""
     return row_key[BUCKET_NUMBER_BYTES] >> 6 == 2
 
 
 def may_have_pages(row_key: bytes) -> bool:
-    """Returns whether a collection under this key may be stored as separate B+tree pages (S10). `row_key` is the key with its
-    bucket's prefix.
-
-    The result is False for hints, and for buckets with the storage engine `memory`. Both always store whole records.
-    """
+    """Returns whether a collection under this key may be stored as pages (S10). Hints and `memory` buckets have none."""
     return not (is_memory_row(row_key) or row_key.startswith(HINTS.prefix))
 
 
@@ -108,23 +96,17 @@ WHOLE_SLOT = b"\xff"  # as the `row` of a hint: it stands for all keys of a `mem
 
 
 def is_whole_slot(row_key: bytes) -> bool:
-    """Returns whether a hint for hinted handoff stands for all keys of a bucket in one hash slot, rather than for one key.
-
-    `row_key` is the key under which the hint is stored. It has the suffix `WHOLE_SLOT` in that case, and otherwise no suffix.
-    """
+    """Returns whether the hint with this row key stands for all keys of a bucket in one slot, rather than for one key."""
     return len(row_key) > KEY_AT + len(key_of(row_key))
 
 
 def key_of(row_key: bytes) -> bytes:
-    """Returns the key as a client knows it. `row_key` is that key with its bucket's prefix and its length in front."""
+    """Returns the key as a client knows it."""
     return row_key[KEY_AT : KEY_AT + int.from_bytes(row_key[BUCKET_BYTES:KEY_AT], "big")]
 
 
 def extra_room_of(row_key: bytes) -> int:
-    """Returns how many extra places a long key takes in a queue that is limited by its number of keys.
-
-    A key of up to USUAL_KEY_BYTES takes no extra place.
-    """
+    """Returns how many extra places a key longer than USUAL_KEY_BYTES takes in a queue that is limited by its number of keys."""
     return max(0, len(row_key) - KEY_AT - 1) // USUAL_KEY_BYTES
 
 
@@ -133,26 +115,16 @@ def hash48(key: bytes) -> bytes:
 
 
 def position_of(slot: int, key: bytes) -> int:
-    """Returns the *scan position* of a key: one number that is made of its hash slot and the first bits of its hash. The keys
-    of a bucket are stored in the order of their positions.
-    """
     return slot << POSITION_BITS | xxh3_64_intdigest(key) >> 64 - POSITION_BITS
 
 
 def position_in(stored: bytes) -> int:
-    """Returns the *scan position* of the key that a storage engine keeps under the name `stored`. The position is one number
-    that is made of the key's hash slot and the first bits of its hash.
-    """
+    """Returns the position of a storage key."""
     return int.from_bytes(stored[:2] + stored[_HASH_AT:_REST_AT]) >> _CUT_BITS
 
 
 def rows_in(stored: list[bytes]) -> list[tuple[int, bytes]]:
-    """Returns a pair (scan position, row key) for each of a storage engine's keys in `stored`. Raises RecordDamaged if one of
-    these keys is damaged.
-
-    A *scan position* is one number that is made of a key's hash slot and its hash. A *row key* is the client's key with its
-    bucket's prefix.
-    """
+    """Returns the position and the row key of each storage key. Raises RecordDamaged if one is damaged."""
     # hot path: most keys are intact, and have no `row`. So it checks their hashes and lengths in columns.
     names = keys_in(stored)
     heads = b"".join([key[_HEAD] for key in stored])
@@ -169,33 +141,22 @@ def rows_in(stored: list[bytes]) -> list[tuple[int, bytes]]:
 
 
 def row_keys_in(stored: Sequence[bytes]) -> list[bytes]:
-    """Returns the *row key*, the client's key with its bucket's prefix, for each of a storage engine's keys in `stored`.
-    Unlike `split_storage_key`, it does not check for damage.
-    """
+    """Returns the row key of each storage key. Unlike `split_storage_key`, it does not check for damage."""
     return [key[_BUCKET] + key[_REST] for key in stored]
 
 
 def keys_in(stored: list[bytes]) -> list[bytes]:
-    """Returns the key as a client knows it for each of a storage engine's keys in `stored`.
-
-    The engine's keys must end with the client's key. So they must not have a suffix, as the keys of some hints do.
-    """
+    """Returns the client's key in each storage key. The storage keys must have an empty `row`."""
     return [key[_NAME] for key in stored]
 
 
 def slots_of_range(start: int, end: int) -> tuple[int, int]:
-    """Returns the hash slots that a scan from `start` up to `end` touches, as (first slot, last slot + 1).
-
-    Both bounds are *scan positions*: numbers that are made of a slot and a key's hash.
-    """
+    """Returns the slots that a scan between two positions touches, as (first slot, last slot + 1)."""
     return start >> POSITION_BITS, (end - 1 >> POSITION_BITS) + 1
 
 
 def first_storage_key(bucket: bytes, position: int) -> bytes:
-    """Returns the smallest key that a storage engine can have for a bucket at `position`.
-
-    `bucket` is the bucket's prefix. `position` is a number that is made of a hash slot and a key's hash.
-    """
+    """Returns the smallest storage key that the bucket with this prefix can have at `position`."""
     hashed = (position & (1 << POSITION_BITS) - 1) << _CUT_BITS
     return (position >> POSITION_BITS).to_bytes(2, "big") + bucket + hashed.to_bytes(HASH_BYTES, "big")
 
@@ -207,11 +168,7 @@ def storage_key(slot: int, row_key: bytes) -> bytes:
 
 
 def pages_of(stored: bytes) -> bytes:
-    """Returns the prefix under which a storage engine keeps the B+tree pages of large collections, for one hash slot and one
-    bucket.
-
-    `stored` is any key of the engine in that slot and bucket.
-    """
+    """Returns the prefix of all pages in the slot and bucket of the storage key `stored`."""
     return stored[:_HASH_AT] + _PAGE
 
 
@@ -220,19 +177,12 @@ def is_page(stored: bytes) -> bool:
 
 
 def behind_pages(stored: bytes) -> bytes:
-    """Returns the smallest key of a storage engine that sorts after the B+tree pages of all large collections in one hash
-    slot and one bucket.
-
-    `stored` is any key of the engine in that slot and bucket.
-    """
+    """Returns the smallest storage key behind all pages in the slot and bucket of `stored`."""
     return pages_of(stored)[:-1] + b"\1"
 
 
 def split_storage_key(stored: bytes) -> tuple[int, bytes]:
-    """Splits a storage engine's key into its hash slot and its *row key*, which is the client's key with its bucket's prefix.
-
-    Raises RecordDamaged if `stored` is cut short, or if the hash in it does not match the client's key (S4).
-    """
+    """Returns the slot and the row key. Raises RecordDamaged if the key is cut short, or does not match its hash (S4)."""
     row_key = stored[2:_HASH_AT] + stored[_REST_AT:]
     if len(row_key) < KEY_AT or len(row_key) < (
         end := KEY_AT + (row_key[BUCKET_BYTES] << 8 | row_key[BUCKET_BYTES + 1])

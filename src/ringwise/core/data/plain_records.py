@@ -21,19 +21,12 @@ def are_plain(records: Sequence[bytes]) -> bool:
 
 
 def are_simple(records: Sequence[bytes]) -> bool:
-    """Returns whether all records are encoded in the format `PLAIN` or `GENERAL`.
-
-    Such a record has no members of a collection, and its value is not split into pages. Both formats compute their checksum
-    in the same way.
-    """
+    """Returns whether all records have the form `PLAIN` or `GENERAL`."""
     return _PLAIN_OR_GENERAL.issuperset(map(_form, records))
 
 
 def have_own_checksums(plain: Sequence[bytes]) -> bool:
-    """Returns whether each record begins with the right checksum of its remaining bytes.
-
-    The records must be in the format `PLAIN` or `GENERAL`, because other formats may compute their checksums differently.
-    """
+    """Returns whether all checksums match. The records must have the form `PLAIN` or `GENERAL`."""
     return list(map(xxh3_64_digest, map(_body, plain))) == list(map(_checksum, plain))
 
 

@@ -8,6 +8,9 @@
 
     dot and entry   actor 16 | counter u32      actor = node 6 | incarnation 4 | key epoch 6  (V2)
 
+Each version of a key, a `Sibling`, has a *stamp* from the hybrid clock, and a *dot*, which names its write: the *actor* under
+which a node has written it, and that actor's counter.
+
 * **Plain** is what an ordinary `SET` leaves: one live value without expiry, type, flags, cloud or world, whose dot is the last
   one of its actor, and a vector of 1 to 255 actors. The dot is also the vector's entry of this actor, so it is written once.
   The hot functions of merging/ work on slices of these bytes.
@@ -104,10 +107,7 @@ STAND_IN = b"<a long value>"  # takes the place of a long value while its record
 
 
 class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Is one version of a key. A delete makes a version, too: a tombstone.
-
-    The version's id is its *dot*: the `actor` that has written it, and that actor's `counter` for the write.
-    """
+    """One version of a key. A delete makes a version, too: a tombstone."""
 
     actor: Actor
     counter: Counter
@@ -124,9 +124,7 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Record(msgspec.Struct, array_like=True, frozen=True):
-    """Is the state of a key: the versions that no write has replaced, and the ids (*dots*) of all writes that the state has
-    seen.
-    """
+    """The state of a key: the versions that no write has replaced, and the dots of all writes that it has seen."""
 
     vector: list[Dot]  # the last counter of each actor, sorted
     cloud: list[Dot]  # dots beyond gaps, sorted (V3); empty for plain values
@@ -136,7 +134,7 @@ class Record(msgspec.Struct, array_like=True, frozen=True):
 
 
 class _Living(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Is a `Record` in which only the siblings are decoded. The ids of the seen writes, `vector` and `cloud`, stay encoded."""
+    """A `Record` in which only the siblings are decoded."""
 
     vector: msgspec.Raw
     cloud: msgspec.Raw
@@ -144,11 +142,7 @@ class _Living(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Delta(msgspec.Struct, array_like=True, frozen=True):
-    """Has the effects of some changes to a collection: the versions that they have added, and those that they have removed.
-
-    An owner merges a delta into its *state*, its copy of the collection. A *dot* is the unique id of a change, and of the
-    version that the change has written. All lists are sorted.
-    """
+    """The versions that some changes to a collection have added, and those that they have removed. All lists are sorted."""
 
     names: list[bytes]  # the members or fields of the covered versions
     covered: list[Dot]  # versions that were replaced or removed, but for those of `overwritten`
@@ -157,32 +151,24 @@ class Delta(msgspec.Struct, array_like=True, frozen=True):
     repeated: list[Dot] = []  # siblings that are sent again, without the versions that they covered
 
     def changes(self) -> list[Dot]:
-        """Returns the dots of the changes whose effects are all in this delta.
-
-        That excludes the `repeated` versions, because they are sent without the list of the versions that they have replaced.
-        """
+        """Returns the dots of the changes whose effects are all in this delta, which excludes the `repeated` versions."""
         alive = [(each.actor, each.counter) for each in self.siblings]
         return [*self.overwritten, *([dot for dot in alive if dot not in self.repeated] if self.repeated else alive)]
 
     def dots(self) -> list[Dot]:
-        """Returns all dots that the delta mentions, in ascending order. A state has seen these dots once it has merged the
-        delta.
-        """
+        """Returns all dots that the delta mentions, in ascending order."""
         return sorted({*self.covered, *self.overwritten, *dots_in(self.siblings)})
 
 
 class Excerpt(msgspec.Struct, array_like=True, frozen=True):
-    """Is a copy of a collection that has only the versions of the members `names`.
-
-    It still has the ids of all writes that the whole collection has seen.
-    """
+    """A copy of a collection with its whole context, but only the versions of the members `names`."""
 
     names: list[bytes]
     state: Record
 
 
 class _Rows(msgspec.Struct, array_like=True, frozen=True):
-    """Is the msgpack part of a collection's record (the format `ROWS`), with each version still encoded."""
+    """The msgpack part of a rows record, with each version still encoded."""
 
     vector: list[Dot]
     cloud: list[Dot]
@@ -193,10 +179,9 @@ class _Rows(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Indexed(bytes):
-    """Is a large record whose content is split into pages in memory. This is the base class of `IndexedCollection` and
-    `LargeString`.
+    """A large record whose content is split into pages in memory.
 
-    As a `bytes` object, it has only the beginning of the record. `encoded()` returns the complete bytes for disks and peers.
+    As a `bytes` object, it has only the beginning of the record. `encoded()` returns the complete bytes.
     """
 
     encoded_size: int  # in bytes, about
@@ -210,11 +195,7 @@ class Indexed(bytes):
 
 
 class LargeRegister(Indexed):
-    """Is a *register* that contains a large collection.
-
-    A register is the record in which release 0.4.0 has wrapped the state of a linearizable key with Paxos ballots. As a
-    `bytes` object, this class has only the part before the collection.
-    """
+    """A register (merging/register.py) around a large state. As a `bytes` object, it has only the part before the state."""
 
     collection: Indexed
 
@@ -226,11 +207,7 @@ class LargeRegister(Indexed):
 
 
 def with_collection(head: bytes, collection: Indexed) -> LargeRegister:
-    """Returns a *register* that consists of the bytes `head`, followed by a large collection.
-
-    A register is the record in which release 0.4.0 has wrapped the state of a linearizable key with Paxos ballots. `head` has
-    all bytes before that state.
-    """
+    """Returns the register that consists of the bytes `head`, followed by a large state."""
     record = LargeRegister(head)
     record.collection = collection
     record.encoded_size = len(head) + collection.encoded_size
@@ -239,12 +216,7 @@ def with_collection(head: bytes, collection: Indexed) -> LargeRegister:
 
 
 def with_indexed_state(register: bytes, state: Indexed) -> bytes:
-    """Returns a copy of `register` in which `state`, an indexed object in memory, replaces the encoded bytes of the same
-    state.
-
-    A *register* is the record in which release 0.4.0 has wrapped the state of a linearizable key with Paxos ballots. It may
-    also keep the record from before the key became linearizable. Such a register is returned unchanged.
-    """
+    """Returns the register with `state` in place of the bytes of the same state. One with a base is returned unchanged."""
     return register if any(register[_BASE_LENGTH]) else with_collection(register[:REGISTER_BASE_AT], state)
 
 
@@ -281,19 +253,12 @@ def memory_size_of(record: bytes) -> int:
 
 
 def is_ordinary_state(record: bytes) -> bool:
-    """Returns whether the record is the whole state of a key in one of the usual formats: `PLAIN`, `GENERAL` or `ROWS`.
-
-    The result is False for b"" and for all other formats, such as those for a part of a collection, for a Paxos record of
-    release 0.4.0, or for a long string in pages.
-    """
+    """Returns whether the record is plain, general or rows. The result is False for b""."""
     return bool(record) and PLAIN <= record[FORM_AT] <= ROWS
 
 
 def is_simple(record: bytes) -> bool:
-    """Returns whether the record is encoded in the format `PLAIN` or `GENERAL`.
-
-    Such a record is quick to examine, because it has no members of a collection, and its value is not split into pages.
-    """
+    """Returns whether the record is plain or general, and so is quick to examine."""
     return len(record) > FORM_AT and record[FORM_AT] < ROWS
 
 
@@ -311,10 +276,9 @@ order: Callable[[Sibling], tuple[bytes, int, int, int, int, str, bool, bytes]] =
 
 
 def sort_siblings(siblings: list[Sibling], may_pause: bool = False) -> None:
-    """Sorts a long list of siblings in place, by their ids (actor, counter).
+    """Sorts a long list of siblings in place, by their dots.
 
-    It sorts in pieces, so that no single call blocks other threads for long. With `may_pause`, it may let other work of the
-    event loop run between two pieces.
+    It sorts in pieces, so that no call blocks other threads for long. With `may_pause`, other work may run between two pieces.
     """
     parts: dict[tuple[bytes, int], list[Sibling]] = {}
     for each in paced(siblings) if may_pause else siblings:
@@ -334,11 +298,7 @@ def bytes_header(value: bytes) -> bytes:
 
 
 def with_long_value(record: bytes, value: bytes) -> bytes:
-    """Returns the record with `value` in place of the placeholder STAND_IN, and with a new checksum.
-
-    STAND_IN must be the record's only value. A caller encodes the record with that placeholder first, so that the long value
-    is copied only once.
-    """
+    """Returns the record with `value` in place of STAND_IN, its only value. So the long value is copied only once."""
     head, _, tail = record[CHECKSUM_BYTES:].rpartition(STAND_IN)
     # In msgpack, STAND_IN has a header of two bytes.
     parts = (head, value, tail) if record[FORM_AT] == PLAIN else (head[:-2], bytes_header(value), value, tail)
@@ -349,7 +309,7 @@ def with_long_value(record: bytes, value: bytes) -> bytes:
 
 
 class _Viewed(msgspec.Struct, array_like=True):
-    """Is a `Record` whose values are views of the encoded bytes, so that decoding copies no value."""
+    """A `Record` whose values are views of the encoded bytes, so that decoding copies no value."""
 
     vector: list[Dot]
     cloud: list[Dot]
@@ -362,11 +322,9 @@ _viewed_decoder = msgspec.msgpack.Decoder(_Viewed)
 
 
 def without_long_values(record: bytes) -> bytes:
-    """Returns the record with its long values shortened or emptied, for callers that need only the ids, timestamps and
-    expiries of its versions.
+    """Returns a plain or general record with its long values cut, for callers that need only dots, stamps and expiries.
 
-    The checksum of a shortened record is no longer right. A record in another format than `PLAIN` or `GENERAL` is returned
-    unchanged.
+    The checksum of the result may be wrong. A record of another form is returned unchanged.
     """
     if record[FORM_AT] != GENERAL:
         return record[: LONG_BYTES // 2] if record[FORM_AT] == PLAIN else record
@@ -376,19 +334,14 @@ def without_long_values(record: bytes) -> bytes:
 
 
 def head_hash(vector: list[Dot], cloud: list[Dot], world: int, partial: int) -> int:
-    """Returns the hash of all attributes of a `Record` except its siblings.
-
-    The checksum of a collection's record is the XOR of this hash and the hashes of all siblings.
-    """
     return xxh3_64_intdigest(pack((vector, cloud, world, partial)))
 
 
 def encode_rows(checksum: bytes, state: Record, missing: Sequence[Dot] = (), may_pause: bool = False) -> bytes:
-    """Encodes the state of a collection as a record in the format `ROWS`, with the given checksum.
+    """Encodes a rows record with the given checksum. With `may_pause`, other work may run meanwhile.
 
-    `missing` has the ids of the changes that the state knows of, but whose effects it lacks. The checksum does not cover
-    `missing`, because owners with the same versions must have the same checksum even if they lack different changes. With
-    `may_pause`, other work of the event loop may run while a large state is encoded.
+    `missing` has the dots that the state has seen, but whose effects it lacks. The checksum does not cover them, because owners
+    with the same versions must have the same checksum.
     """
     siblings = state.siblings
     if len(siblings) <= PIECE:
@@ -412,10 +365,7 @@ def _array_head(count: int) -> bytes:
 
 
 def decode_rows(record: bytes) -> tuple[Record, list[Dot]]:
-    """Decodes a collection's record (the format `ROWS`) without checking it.
-
-    Returns the collection's state, and the ids of the changes that the state knows of, but whose effects it lacks.
-    """
+    """Decodes a rows record without checking it. Returns its state and its missing changes."""
     rows = _rows_decoder.decode(memoryview(record)[ROWS_BODY_AT:])
     siblings: list[Sibling] = []
     for at in range(0, len(rows.siblings), PIECE):
@@ -432,19 +382,16 @@ def _rows_checksum(state: Record, siblings: Iterable[Sibling], total: int = 0) -
 
 
 def rows_checksum_after(record: bytes, before: Record, after: Record, changed: Iterable[Sibling]) -> bytes:
-    """Returns the checksum of a collection's new state `after`, without hashing all its versions.
+    """Returns the checksum of a collection's new state, without hashing all its versions.
 
-    `record` is the encoding of the old state `before`. `changed` has the versions that only one of the two states has.
+    `record` encodes the state `before`. `changed` has the versions that only one of the two states has.
     """
     total = _unpack_checksum(record)[0] ^ head_hash(before.vector, before.cloud, before.world, before.partial)
     return _rows_checksum(after, changed, total)
 
 
 def is_intact(record: bytes) -> bool:
-    """Returns whether the checksum of the record matches its bytes.
-
-    That check is enough for records that Ringwise itself has encoded before they were stored or sent (S4).
-    """
+    """Returns whether the checksum matches. That is check enough for a record that Ringwise itself has encoded (S4)."""
     if not record or isinstance(record, Indexed):
         return True
     if len(record) <= FORM_AT:
@@ -464,11 +411,7 @@ def is_intact(record: bytes) -> bool:
 
 
 def encode(state: Record, rows_checksum: bytes = b"") -> bytes:
-    """Encodes the state of a key as a record. Equal states give equal bytes, and the empty state gives b"".
-
-    A caller that already knows the checksum of a collection passes it as `rows_checksum`, so that the members need not be
-    hashed.
-    """
+    """Encodes a state. The empty state gives b"". A caller that knows a collection's checksum passes it, to save hashing."""
     # hot path
     global _last
     siblings = state.siblings
@@ -532,9 +475,7 @@ def _remember(record: bytes, state: Record) -> None:
 
 
 def unpack(record: bytes) -> Record:
-    """Decodes a record that was checked before, and returns its state. Callers must not change the state, because it may be
-    cached.
-    """
+    """Decodes a record that was checked before. Callers must not change the result, because it may be cached."""
     # hot path
     global _last
     if not record:
@@ -569,21 +510,14 @@ def unpack(record: bytes) -> Record:
 
 
 def head_of(record: bytes) -> bytes:
-    """Returns the record of a long string that is kept in pages (the format `PAGED`) as an ordinary record with an empty
-    value.
-
-    This serves callers that do not need the value. Any other record is returned unchanged.
-    """
+    """Returns a paged record as an ordinary record with an empty value. Any other record is returned unchanged."""
     if not record or record[FORM_AT] != PAGED:
         return record
     return record[PAGED_HEAD_AT : PAGED_HEAD_AT + int.from_bytes(record[COUNT_AT:PAGED_HEAD_AT], "big")]
 
 
 def split_paged(record: bytes) -> tuple[bytes, memoryview]:
-    """Splits the complete bytes of a long string's record (the format `PAGED`) into two parts.
-
-    The first part is an ordinary record of the string with an empty value. The second part is the value.
-    """
+    """Splits the complete bytes of a paged record into an ordinary record with an empty value, and the value."""
     head = head_of(record)
     return head, memoryview(record)[PAGED_HEAD_AT + len(head) :]
 
@@ -593,19 +527,13 @@ def paged_checksum(head: bytes, value_bytes: int, pages_hash: int) -> bytes:
 
 
 def with_value(head: Record, value: bytes) -> Record:
-    """Returns the whole state of a long string from two parts that are stored separately.
-
-    `head` is the state with an empty value. The result has `value` in the place of that empty value.
-    """
+    """Returns the state of a paged string, from `head`, which is that state with an empty value."""
     siblings = [each if each.content_type[:1] == "\0" else structs.replace(each, value=value) for each in head.siblings]
     return structs.replace(head, siblings=siblings)
 
 
 def _decode_head(head: bytes) -> Record:
-    """Decodes and checks `head`, the record of a long string whose value is stored separately.
-
-    Raises RecordDamaged unless that record has exactly one version beside its expiries, and this version is an empty string.
-    """
+    """Decodes the head of a paged record. Raises RecordDamaged unless it has one empty value, and else only expiries."""
     state = decode(head) if len(head) > FORM_AT and head[FORM_AT] in (PLAIN, GENERAL) else NOTHING
     values = [each for each in state.siblings if each.content_type != "\0e"]  # which is an expiry
     if len(values) != 1 or values[0].content_type[:1] == "\0" or values[0].tombstone or values[0].value:
@@ -614,11 +542,7 @@ def _decode_head(head: bytes) -> Record:
 
 
 def state_of(record: bytes) -> bytes:
-    """Returns the record that has the state of a key. That is usually `record` itself.
-
-    Release 0.4.0 has wrapped the state of a linearizable key with Paxos ballots (the format `REGISTER`). For such a record,
-    the result is the wrapped state.
-    """
+    """Returns what a reader sees of a stored record: the record itself, or the state inside a register."""
     if len(record) <= FORM_AT or record[FORM_AT] != REGISTER:
         return record
     if isinstance(record, LargeRegister):
@@ -627,10 +551,7 @@ def state_of(record: bytes) -> bytes:
 
 
 def _plain_body(state: Record) -> bytes | None:
-    """Encodes a state with one value in the compact format `PLAIN`, without a checksum.
-
-    Returns None if that format cannot express the state, for example because the value has an expiry.
-    """
+    """Encodes a state with one value as a plain record without its checksum, or returns None if that form cannot hold it."""
     vector = state.vector
     one = state.siblings[0]
     if state.cloud or state.world or state.partial or len(vector) > PLAIN_ACTORS_MAX:
@@ -659,9 +580,7 @@ def _unpack_plain(record: bytes) -> Record:
 
 
 def _check(state: Record) -> None:
-    """Raises RecordDamaged unless the state's causal context is well-formed, its siblings are sorted, and the context
-    includes the id of every sibling.
-    """
+    """Raises RecordDamaged unless the context is well-formed and covers all siblings, and the siblings are sorted."""
     if not is_well_formed(state.vector, state.cloud):
         raise RecordDamaged("its context is out of order")
     if not _ascending([order(sibling) for sibling in state.siblings]):
@@ -673,11 +592,8 @@ def _check(state: Record) -> None:
 
 
 def is_well_formed(vector: list[Dot], cloud: list[Dot]) -> bool:
-    """Returns whether a causal context is in its canonical form.
-
-    `vector` is a version vector, which must be sorted and have no counter of 0. `cloud` has the ids (actor, counter) of
-    further writes, and must be sorted, too. Each of its counters must exceed the vector's counter of the same actor by at
-    least 2, or else it would belong in the vector.
+    """Returns whether a context is canonical: both lists are sorted, no counter is 0, and each dot of the cloud lies beyond a
+    gap.
     """
     counters = dict(vector)
     return (

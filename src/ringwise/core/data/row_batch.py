@@ -34,10 +34,9 @@ _record_in = itemgetter(1)
 
 
 class RowBatch(Struct, array_like=True):
-    """Has *rows*, pairs of a storage key and a record, that a node sends in bulk. They belong to one or more buckets.
+    """Rows of one or more buckets, and the pages of their large collections, which may be spread over several batches.
 
-    A large collection also has `pages` with its members, which may be spread over several batches. If only the checksum of a
-    record is sent, the receiver has to read that record by its key.
+    If only the checksum of a record is sent, the receiver has to read that record by its key.
     """
 
     keys: list[bytes] = []
@@ -62,28 +61,21 @@ def is_only_checksum(record: bytes) -> bool:
 
 
 class BatchMaker:
-    """Turns *rows*, pairs of a storage key and a record, into batches for sending.
+    """Turns sorted lists of rows into batches. The methods may wait for the disk, so a worker thread calls them.
 
-    The rows come in *runs*: lists in ascending order of the keys. A large collection is sent as pages, each with some of its
-    members. The methods may wait for the disk, so a node calls them in a worker thread. A record may be any object that a
-    store keeps in memory. A large collection must come decoded, so that its stored pages can be read.
+    A record may be any object that a store keeps in memory. A large collection must come decoded, so that its pages can be read.
     """
 
     def __init__(self, runs: Iterator[Run], large_bytes: int | None = None) -> None:
-        """Prepares to turn the runs into batches. Pass `large_bytes` if the receiver can read single records by their keys.
-
-        The receiver then gets only the checksum of a record that is larger than `large_bytes`. The same goes for any record
-        that would need work before it is sent, and for a collection with an unreadable page.
+        """Pass `large_bytes` if the receiver can read single records by their keys. It then gets only the checksum of a record
+        that is larger, needs work before it is sent, or has an unreadable page.
         """
         self.is_done = False
         self._pieces = _pieces_of(runs, large_bytes)
         self._left: Run = []  # These rows did not fit into the last batch.
 
     def next_batch(self, rows_max: int, bytes_max: int) -> RowBatch:
-        """Returns the next rows, up to about these limits, and sets `is_done` if no rows are left.
-
-        Raises PageUnreadable if a page of a collection cannot be read, and passes on any error of the iterator of runs.
-        """
+        """Returns the next rows, up to about these limits, and sets `is_done` if none are left. Raises PageUnreadable."""
         batch = RowBatch()
         slots: set[bytes] = set()
         room_bytes = bytes_max
@@ -100,10 +92,7 @@ class BatchMaker:
         return batch
 
     def _add_rows(self, batch: RowBatch, run: Run, rows_max: int, bytes_max: int) -> int:
-        """Adds the first rows of a run to the batch, up to about the given limits, and returns their size in bytes.
-
-        The other rows are kept for the next batch.
-        """
+        """Adds the first rows of a run to the batch, and returns their size in bytes. The others wait for the next batch."""
         keys = list(map(_key_in, run))
         records = list(map(_record_in, run))
         sizes: list[int] = list(accumulate(map(add, map(len, keys), map(len, records))))
@@ -124,9 +113,7 @@ def _add_pages(batch: RowBatch, pages: Pages) -> int:
 
 
 def _slots_in(run: Run) -> Iterator[bytes]:
-    """Yields the number of each hash slot that has keys in `run`, as two bytes. `run` is a sorted list of (storage key,
-    record).
-    """
+    """Yields the number of each slot that has keys in `run`, as two bytes."""
     at = 0
     while at < len(run):
         slot = run[at][0][:2]
@@ -135,11 +122,7 @@ def _slots_in(run: Run) -> Iterator[bytes]:
 
 
 def _pieces_of(runs: Iterator[Run], large_bytes: int | None) -> Iterator[Run | Pages]:
-    """Converts sorted lists of (storage key, record) for sending, and yields the converted lists.
-
-    The members of a large collection are yielded separately, as `Pages`, before the list with the collection's key. If
-    `large_bytes` is given, some records are replaced by their checksums, such as those above that size.
-    """
+    """Yields the runs as they are sent. The pages of a large collection come before the run that has its key."""
     for run in runs:
         records = list(map(_record_in, run))
         is_small = large_bytes is None or max(map(len, records), default=0) <= large_bytes
@@ -163,11 +146,7 @@ def _pieces_of(runs: Iterator[Run], large_bytes: int | None) -> Iterator[Run | P
 
 
 def _as_sent(record: bytes, large_bytes: int | None) -> bytes:
-    """Returns the bytes to send for a record that is not sent page by page.
-
-    If `large_bytes` is None, these are the complete record. Otherwise a record that is large, incomplete or costly to encode
-    gives only its checksum, and the receiver reads that record by its key.
-    """
+    """Returns the complete record. With `large_bytes`, one that is large, incomplete or costly to encode gives its checksum."""
     if large_bytes is None:
         return encoded(record)
     needs_work = isinstance(record, Indexed) or may_be_large_collection(record)
@@ -177,11 +156,9 @@ def _as_sent(record: bytes, large_bytes: int | None) -> bytes:
 
 
 def merged_runs(newer: Iterator[Run], older: Iterator[Run]) -> Iterator[Run]:
-    """Merges two sorted sequences of (storage key, record) into one. The inputs and the result come in pieces, which are
-    lists.
+    """Merges two sorted sequences of runs. If both have a key, the record of `newer` counts.
 
-    If both inputs have a key, the record of `newer` counts. Empty lists are passed on, so that the caller gets a chance to
-    pause.
+    Empty runs are passed on, so that the caller gets a chance to pause.
     """
     sides = newer, older
     heads: list[Run] = [[], []]

@@ -15,7 +15,7 @@ WRAP, SAT, FAIL = range(3)  # what happens to a number that does not fit
 
 
 class Access(NamedTuple):
-    """One GET, SET or INCRBY of BITFIELD. It reads or changes a *field*, an integer at some bit offset of a string."""
+    """One GET, SET or INCRBY of BITFIELD, on a *field*: an integer at some bit offset of a string."""
 
     action: int
     is_signed: int
@@ -69,17 +69,13 @@ class Access(NamedTuple):
 
 
 def numbers_of(accesses: Iterable[Access]) -> list[int]:
-    """Flattens BITFIELD operations into one list of integers, with all attributes of each `Access` in their order.
-    `change_bits` takes its arguments in this layout.
-    """
+    """Flattens accesses into the list of integers that `change_bits` takes."""
     return [number for access in accesses for number in access]
 
 
 def change_bits(working_copy: WorkingCopy, bytes_max: int, *numbers: int) -> Sequence[int | None]:
-    """Runs the operations of a SETBIT or BITFIELD on the key's string, and returns the result of each. `numbers` has the
-    operations as `numbers_of` has flattened them.
-
-    The string grows to hold every bit field that is to be changed, even if the change fails by an overflow.
+    """Runs the flattened accesses of a SETBIT or BITFIELD, and returns the result of each. The string grows to hold every field
+    that is to be changed, even if the change fails by an overflow.
     """
     size = len(Access._fields)
     accesses = [Access(*numbers[at : at + size]) for at in range(0, len(numbers), size)]

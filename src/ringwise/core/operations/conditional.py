@@ -32,10 +32,8 @@ def set_if(
     keeps_expiry: bool = False,
     returns_old: bool = False,
 ) -> tuple[bool, bytes | None]:
-    """Sets the key to `value` if `condition`, such as NX, XX or equality with `expected`, is met.
-
-    Returns whether the condition was met, and the old value. The old value is None if the key had none, or if `returns_old`
-    is false.
+    """Sets the key if `condition`, such as NX or equality with `expected`, is met. With `returns_old`, it returns the old value,
+    too.
     """
     old = working_copy.string() if returns_old else None
     if is_met := _meets(working_copy, condition, expected):

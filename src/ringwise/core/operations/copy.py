@@ -58,11 +58,8 @@ _INCREMENTS = CONTRIBUTION, HASH.contribution, SORTED.contribution
 
 
 def copied_values(record: bytes, version: Sibling, wall_ms: int) -> list[bytes]:
-    """Returns what a client sees of a record, as a flat list from which the function `place` builds a copy: a string's value,
-    a set's members, a hash's fields and values, and so on.
-
-    `version` is the version that a read of the record returns, and tells the key's type. If there are many values, the
-    function lets other work run from time to time (B6).
+    """Returns what a client sees of a record, as the flat list from which `place` builds a copy. `version` is the record's
+    visible version. If there are many values, other work may run meanwhile (B6).
     """
     if version.content_type == sets.MEMBER:
         return [name for (name,) in _in_order(zip(reading.members(record, wall_ms) or ()))]
@@ -79,17 +76,13 @@ def copied_values(record: bytes, version: Sibling, wall_ms: int) -> list[bytes]:
 
 
 def copied_entries(record: bytes, wall_ms: int) -> list[bytes]:
-    """Returns the elements of the list in `record`, each encoded together with the sort key that fixes its place in the list.
-    The function `place` takes these values if its `flags` are WITH_SORT_KEYS.
-    """
+    """Returns the elements of a list together with their sort keys, which `place` takes with the flags WITH_SORT_KEYS."""
     all_ = elements(record, wall_ms)
     return [each.value for each in paced(all_.each_entry(), COPIED_AT_ONCE)] if all_ else []
 
 
 def _copied_fields(record: bytes, wall_ms: int) -> list[bytes]:
-    """Returns the fields and values of a hash as a flat list of pairs. If some fields expire, one more item follows, which
-    encodes their names and expiries.
-    """
+    """Returns the fields and values of a hash in turn. If some fields expire, a last item encodes their names and expiries."""
     fields = reading.fields_in(HASH, record, wall_ms)
     pairs = [part for pair in _in_order(fields.values().items()) for part in pair]
     names = paced(pairs[::2]) if fields.last_expiry_ms() else ()
@@ -98,9 +91,7 @@ def _copied_fields(record: bytes, wall_ms: int) -> list[bytes]:
 
 
 def _place_fields(working_copy: WorkingCopy, bytes_max: int, values: Sequence[bytes]) -> None:
-    """Replaces whatever the key holds by a hash whose fields have expiries. `values` alternates fields and values, and has
-    one last item that encodes the expiries.
-    """
+    """Replaces whatever the key holds by a hash with expiring fields, as `_copied_fields` has listed it."""
     new = [(maps.FIELD_EXPIRY, maps.expiry_value(*each)) for each in paced(_decode_expiries(values[-1]), AT_ONCE)]
     store_all(working_copy, HASH, bytes_max, *values[:-1])
     if len(new) > AT_ONCE:
@@ -154,11 +145,8 @@ def read_context(record: bytes) -> bytes:
 
 
 def forget(working_copy: WorkingCopy, context: bytes) -> None:
-    """Deletes those versions of a RENAME's source key that the causal `context` covers, and keeps later ones.
-
-    It normally writes a tombstone. If a value was written later, a tombstone could hide that value. The function then writes
-    the kind of marker that removes members of a collection. That marker replaces the same versions, but does not mark the key
-    as deleted.
+    """Deletes those versions of a RENAME's source that `context` covers, and keeps later ones. If a later value exists, it
+    writes a member tombstone, because an ordinary one could hide that value.
     """
     seen = msgspec.msgpack.decode(context, type=Context)
     siblings = versions.living_versions(working_copy.record)
@@ -175,11 +163,8 @@ def forget(working_copy: WorkingCopy, context: bytes) -> None:
 
 
 def move_out(working_copy: WorkingCopy, context: bytes) -> None:
-    """Deletes those versions of a RENAME's source key that the causal `context` covers, which are the versions that were
-    copied.
-
-    If the key has been incremented since the copy, it deletes all versions. The caller then has to copy the record, as it was
-    just before this call, to the target again. Raises OverLimit if the record exceeds RECORD_BYTES_MAX.
+    """Does as `forget`, but deletes all versions if the key was incremented since the copy. The caller then has to copy the
+    record from just before this call again. Raises OverLimit if it exceeds RECORD_BYTES_MAX.
     """
     if records.size_of(working_copy.record) > RECORD_BYTES_MAX:
         raise OverLimit(SOURCE_STAYS)
@@ -190,10 +175,8 @@ def move_out(working_copy: WorkingCopy, context: bytes) -> None:
 
 
 def has_later_increments(record: bytes, context: bytes) -> bool:
-    """Returns whether the record was incremented, but not overwritten, after the read that gave the causal `context`.
-
-    RENAME has to move such increments to its target, because they add to the value that it has copied. If they stayed at the
-    source, they would be lost or count twice.
+    """Returns whether the record was incremented, but not overwritten, since `context` was read. RENAME has to move such
+    increments to its target, or they would be lost or count twice.
     """
     seen = msgspec.msgpack.decode(context, type=Context)
     if any(map(is_value, unseen([*versions.living_versions(record)], DotSet(seen)))):
@@ -202,9 +185,7 @@ def has_later_increments(record: bytes, context: bytes) -> bool:
 
 
 def later_versions(record: bytes, seen: Context) -> Iterable[Sibling]:
-    """Returns the versions of a record that the causal context `seen` does not cover. For a large collection, it usually
-    reads only the disk pages that have such versions.
-    """
+    """Returns the versions that `seen` does not cover. Of a large collection, it usually reads only their pages."""
     if (state := as_indexed(record)) is None:
         return unseen(records.unpack(record).siblings, DotSet(seen))
     few, are_left = sift(state, sieve := Seen.by(seen))

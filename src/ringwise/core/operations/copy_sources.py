@@ -22,9 +22,7 @@ _HEAD_KEY = stream_rows.HEAD_NAME.removeprefix(stream_rows.NAME_LENGTH)
 
 
 def source_in(role: str, record: bytes, wall_ms: int) -> Source:
-    """Returns a `Source`, which reads the collection in `record` batch by batch, for a copy that is too large for one
-    message. `role` is the content type that tells whether the collection is a set, a hash, a sorted set, a list or a stream.
-    """
+    """Returns the collection of the content type `role` in `record`, as the source of a large copy."""
     if role == MEMBER:
         return _Set(role, record, wall_ms)
     if role == LIST.entry and (all_ := elements(record, wall_ms)) is not None:

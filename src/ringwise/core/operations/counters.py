@@ -38,11 +38,7 @@ _FROM_ZERO = re.compile(NO_CUT + rb"(-?[1-9][0-9]{0,17}|0)").fullmatch
 
 
 class _Sum(Struct, gc=False):
-    """Increments of a counter that are not in the record yet.
-
-    A counter's record has one running total for each writer. The increments are written as one new total, which replaces this
-    node's previous one.
-    """
+    """Increments that are not in the record yet. They are written as one contribution, which replaces this node's last one."""
 
     tag: bytes
     base: Sibling | None
@@ -65,9 +61,7 @@ class _Sum(Struct, gc=False):
 
 
 def increment(working_copy: WorkingCopy, amount: bytes, is_decimal: bool = False) -> Number:
-    """Adds an amount to a counter, for INCRBY and INCRBYFLOAT, and returns the new value. Raises a Failure if the key holds
-    no number, or the sum is out of range.
-    """
+    """Adds to a counter, and returns the new value. Raises a Failure if the key holds no number, or the sum overflows."""
     # hot path
     added = decimal_of(amount) if is_decimal else 1 if amount == b"1" else int(amount)
     pending = working_copy.sum
@@ -85,11 +79,8 @@ def increment(working_copy: WorkingCopy, amount: bytes, is_decimal: bool = False
 
 
 def _begun_at_zero(record: bytes, wall_ms: int, amount: Number) -> _Sum | None:
-    """Returns a `_Sum`, an increment by `amount` that is not written yet, if `record` is absent or a simple counter. Returns
-    None for any other record.
-
-    A simple counter has only integer increments, was never SET, and has not expired. The `number` of the result is the
-    counter's value before the increment.
+    """Returns a pending increment by `amount`, whose `number` is the value before it, if the record is absent or a simple
+    counter: one with only integer increments that was never SET, and has not expired. Otherwise returns None.
     """
     # hot path
     number = 0
@@ -108,14 +99,11 @@ def _begun_at_zero(record: bytes, wall_ms: int, amount: Number) -> _Sum | None:
 
 
 def increment_once(working_copy: WorkingCopy, amount: int, session: bytes, counter: int) -> bool:
-    """Adds an amount to a counter exactly once, for RW.INCR. The client numbers the increments of its `session`
-    consecutively, and `counter` is the number of this one.
+    """Applies the increment number `counter` of a client's session, for RW.INCR. Returns True if it was applied before. Raises
+    SequenceGap if an earlier one is missing.
 
-    Returns True if this increment was applied before, and False if it is applied now. Raises SequenceGap if an earlier
-    increment of the session is missing.
-
-    `session` and `counter` form the id of the new version, so a repeated increment has the same id. If two nodes write that
-    increment at the same time, both versions are kept, but only one is counted.
+    Session and number form the dot of the new version. If two nodes write it at the same time, both versions stay, and one
+    counts.
     """
     actor = session_actor(session)
     record = working_copy.record
@@ -139,9 +127,7 @@ def increment_once(working_copy: WorkingCopy, amount: int, session: bytes, count
 
 
 def _number(working_copy: WorkingCopy) -> tuple[list[Sibling], VisibleValue]:
-    """Returns the key's versions, and the value that a client would read now, to which an increment adds. Raises WrongType if
-    the key holds a collection or a HyperLogLog.
-    """
+    """Returns the key's versions, and the value to add to. Raises WrongType for a collection or a HyperLogLog."""
     record = working_copy.record
     siblings = (
         reading.beside_members(record) if record and record[FORM_AT] > GENERAL else records.unpack(record).siblings
@@ -156,11 +142,8 @@ def _number(working_copy: WorkingCopy) -> tuple[list[Sibling], VisibleValue]:
 
 
 def _leftovers(siblings: list[Sibling], value: VisibleValue, wall_ms: int) -> list[Sibling]:
-    """Returns those of a key's versions (`siblings`) that are left over from an expired value. The next increment replaces
-    them.
-
-    `value` has the versions that make up the present counter. A version with the same id as one of those is no leftover. Such
-    a duplicate arises when two nodes write the same RW.INCR (V9).
+    """Returns the versions that an expired value has left, and that the next increment replaces. A second version with the dot
+    of a counted one is no leftover: two nodes have written the same RW.INCR (V9).
     """
     if value.base is not None or len(siblings) == len(value.contributions) + (value.expiry_ms > 0):
         return []

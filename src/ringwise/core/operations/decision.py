@@ -20,11 +20,9 @@ def is_commit(record: bytes) -> bool:
 
 
 def decide(working_copy: WorkingCopy, commits: int, incarnation: bytes = b"") -> bool:
-    """Stores whether a transaction commits or aborts, under the key that is reserved for this decision. An earlier decision
-    stays in force. Returns whether the decision in force is a commit.
+    """Stores whether a transaction commits, unless it is decided already. Returns whether the decision in force is a commit.
 
-    `incarnation` is the key prefix that the bucket had when the transaction began. Raises Flushed if the prefix has changed,
-    which means that the bucket was emptied. An earlier decision would be gone then, so any result would be a guess.
+    Raises Flushed if the bucket's prefix is no longer `incarnation`, because an earlier decision would then be gone.
     """
     if incarnation not in (b"", working_copy.bucket.prefix):
         raise Flushed

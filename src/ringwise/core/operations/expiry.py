@@ -13,11 +13,9 @@ PLAIN = 16  # a condition of GETEX: the value must be plain
 
 
 def expire(working_copy: WorkingCopy, expiry_ms: int, conditions: int = 0) -> tuple[bool, bytes | None]:
-    """Sets the key's expiry if `conditions`, bits such as NX or GT, are met. An `expiry_ms` of 0 removes the expiry, and a
-    time in the past deletes the key.
+    """Sets the key's expiry if `conditions`, such as NX or GT, are met. 0 removes the expiry, and a past time deletes the key.
 
-    Returns whether the key was changed, and the key's value. The value is meaningful only if `conditions` has the bit PLAIN,
-    which GETEX sets. With that bit, the key must be a string.
+    Returns whether the key was changed, and, with the condition PLAIN, the value, which must then be a string.
     """
     record = working_copy.whole()
     if (large := to_keep_value(record)) is None:

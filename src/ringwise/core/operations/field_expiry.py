@@ -28,9 +28,7 @@ def is_past(working_copy: WorkingCopy, expiry_ms: int) -> bool:
 def fields_expire(
     working_copy: WorkingCopy, bytes_max: int, expiry_ms: int, condition: int, names: Sequence[bytes]
 ) -> list[int]:
-    """Sets the expiry of the fields `names` of a hash, and returns Redis's reply code for each field. An `expiry_ms` of 0
-    removes the fields' expiries, and a time in the past deletes the fields.
-    """
+    """Sets the expiry of some fields, and returns Redis's code for each. 0 means never, and a past time deletes them."""
     replies: list[int] = []
     if len(names) > FIELDS_AT_ONCE:
 
@@ -68,9 +66,7 @@ def _meets(condition: int, old_ms: float, new_ms: int) -> bool:
 
 
 def fields_set(working_copy: WorkingCopy, bytes_max: int, expiry_ms: int, pairs: Sequence[bytes]) -> None:
-    """Sets fields of a hash together with their expiry, for HSETEX. `pairs` alternates fields and values. An `expiry_ms` of 0
-    means no expiry, and KEEP leaves each field's present expiry in place.
-    """
+    """Sets fields and values, which `pairs` alternates, for HSETEX. Their expiry may be 0 for none, or KEEP."""
     if not expiry_ms or is_past(working_copy, expiry_ms):
         hash_set(working_copy, 0 if expiry_ms else bytes_max, *pairs)
         if expiry_ms:
@@ -96,10 +92,8 @@ def fields_set(working_copy: WorkingCopy, bytes_max: int, expiry_ms: int, pairs:
 
 
 def drop_expired(working_copy: WorkingCopy, until_ms: int) -> bool:
-    """Removes up to FIELDS_AT_ONCE fields of a hash that had expired by `until_ms`, and returns whether more such fields are
-    left (V8).
-
-    If all fields have expired, it removes none, because garbage collection removes the whole key.
+    """Removes up to FIELDS_AT_ONCE fields that had expired by `until_ms`, and returns whether more are left (V8). If all fields
+    have expired, it removes none, because tombstone collection removes the whole key.
     """
     state = expiries.expiring_hash(working_copy.record)
     if state is None or state.expiries is None or not working_copy.exists():
@@ -117,10 +111,8 @@ def drop_expired(working_copy: WorkingCopy, until_ms: int) -> bool:
 
 
 def end_with_last_field(working_copy: WorkingCopy) -> bool:
-    """Clears the key's own expiry if the key is a hash whose fields have all expired, and returns whether it did.
-
-    Such a hash counts as absent. So a counter or a HyperLogLog that is created under the key must not inherit the hash's
-    expiry.
+    """Clears the expiry of a hash whose fields have all expired, and returns whether it did. Such a hash is absent, so a new
+    counter or HyperLogLog under its key must not inherit that expiry.
     """
     state = expiries.expiring_hash(working_copy.record)
     if state is None or not collection_expiry(state.others, working_copy.wall_ms):

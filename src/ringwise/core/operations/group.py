@@ -30,18 +30,14 @@ class OutOfReach(Aborted):
 
 
 class NeedsSync(Interrupted):
-    """Raised when a step meets a linearizable key, or would make one linearizable. The step has to run again at a level whose
-    votes are synced to disk (R7).
-    """
+    """Raised when a step meets or would make a linearizable key. It has to run again at a level whose votes are synced (R7)."""
 
     def __init__(self, makes_linearizable: bool = False) -> None:
         self.makes_linearizable = makes_linearizable
 
 
 class NoStep(Refused):
-    """The CROSSSLOT error for commands that cannot run as one step. An owner also reports `OutOfReach` to the client's node
-    this way.
-    """
+    """The error for commands that cannot run as one step. An owner also reports `OutOfReach` to the client's node this way."""
 
     code = "CROSSSLOT"
 
@@ -56,11 +52,7 @@ def no_step(bucket: Bucket, reason: str) -> NoStep:
 
 
 class WorkingCopies:
-    """The working copies of all keys that a step uses, with savepoints for undo. A subclass implements `open`.
-
-    A *step* is one update, `MULTI` or script. A *working copy* holds a key's record while the step changes it. All working
-    copies of a step see the same time.
-    """
+    """The working copies of all keys that a step uses, with savepoints for undo. They all see the same time."""
 
     is_sloppy = False  # a fallback node has counted for a read (R2)
     is_leased = True  # False at a level that reads less than a majority, or without one (R11)
@@ -74,25 +66,18 @@ class WorkingCopies:
         self._uses: list[dict[bytes, tuple[WorkingCopy, bytes]]] = [{}]
 
     def open(self, key: bytes, changes: bool) -> WorkingCopy:
-        """Returns the working copy of a key, without saving its record for `undo`. `changes` is true if the caller may change
-        the key.
-
-        Raises Interrupted if the step cannot use the key now. This base class always raises it.
+        """Returns the working copy of a key, without saving its record for `undo`. `changes` says that the caller may change it.
+        Raises Interrupted if the step cannot use the key now.
         """
         raise OutOfReach(self.bucket, key)
 
     def keys(self) -> list[bytes]:
-        """Returns all keys that exist in the bucket. Raises a Failure if they cannot be listed, which is always so in this
-        base class.
-        """
+        """Returns all keys that exist in the bucket. Raises a Failure if they cannot be listed."""
         raise no_step(self.bucket, "a script cannot list keys that are spread over the cluster")
 
     def working_copy(self, key: bytes, changes: bool = False) -> WorkingCopy:
-        """Returns the working copy of a key. At the key's first use since the last savepoint, it saves the key's record for
-        `undo`.
-
-        `changes` is true if the caller may change the key. Successive changes of a collection are buffered in the working
-        copy and become one write, as long as they are few enough to write quickly (B5).
+        """Does as `open`, and saves the record for `undo` at the key's first use since the last savepoint. Successive changes of
+        a collection become one write, as long as they are few (B5).
         """
         # hot path
         working_copy = self.open(key, changes)
@@ -118,9 +103,7 @@ class WorkingCopies:
                 working_copy.record = record
 
     def used(self, savepoint: int) -> dict[bytes, tuple[bytes, bytes]]:
-        """Returns the keys that were used since the savepoint, each with its record at the savepoint and its record now. If
-        there are many keys, it lets other work run from time to time.
-        """
+        """Returns the keys that were used since the savepoint, with their records then and now. Other work may run meanwhile."""
         since = reversed(self._uses[savepoint:])
         return {
             key: (record, working_copy.whole())
@@ -175,28 +158,22 @@ class _Attempt(_OneWorkingCopy):
 
 
 class WideStep(Step):
-    """A step (one `MULTI`, script or command) that may use any key of its *group*: the keys that share one lease, such as
-    those with one hash tag.
-
-    The step changes *working copies*, which hold the keys' records until it is done. Its result is the reply to the client.
-    """
+    """A step that may use any key of its group. Its result is the reply to the client."""
 
     _arguments: Arguments
     key: bytes  # any key of the group
     is_several: bool  # type: ignore[misc]
 
     def names(self) -> None:
-        """Returns None in place of a list of the collection members that the step uses, because it may use any member."""
+        """Returns None, because the step may use any member."""
 
     def run_in(self, working_copies: WorkingCopies) -> bytes:
-        """Runs the step on the working copies of its group, and returns the reply. If this method raises an exception, the
-        caller has to undo the step's changes.
-        """
+        """Runs the step on its group, and returns the reply. After an exception, the caller has to undo the changes."""
         raise NotImplementedError
 
     def run(self, working_copy: WorkingCopy) -> bytes:
-        """Runs the step on the working copy of `self.key` alone, and returns the reply. If the step needs another key, this
-        method undoes the step's changes, and raises OutOfReach.
+        """Runs the step on `self.key` alone, and returns the reply. If it needs another key, it is undone, and raises
+        OutOfReach.
         """
         working_copy.is_unbounded = True
         working_copies = _Attempt(self.key, working_copy)

@@ -9,9 +9,7 @@ from ringwise.core.operations.working_copy import WorkingCopy
 
 
 def estimate_add(working_copy: WorkingCopy, added: bytes) -> bool:
-    """Merges the HyperLogLog `added` into the HyperLogLog that the key holds, and returns whether that has changed the key.
-    The union is written as one version, which replaces the key's earlier values.
-    """
+    """Merges the HyperLogLog `added` into that of the key, as one new version. Returns whether the key has changed."""
     present = reading.hyperloglog_value(working_copy.record, working_copy.wall_ms)
     if present is not None and hyperloglog.covers(present, added):
         return False

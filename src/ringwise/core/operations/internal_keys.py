@@ -19,11 +19,7 @@ is_temporary = re.compile(rb"%b[0-9a-f]{%d}\Z" % (TEMPORARY, TEMPORARY_DIGITS)).
 
 
 def decision_key(run: bytes, stamp: int, chance: int) -> bytes:
-    """Returns the internal key under which a transaction's decision to commit or abort is stored.
-
-    Three values make the key unique. `run` identifies the coordinating node and its present process, `stamp` is a timestamp
-    from that node, and `chance` is a random number.
-    """
+    """Returns a unique key for a decision. `run` names the coordinator's process, and `chance` is a random number."""
     return b"decision:%b:%x:%x" % (run.hex().encode(), stamp, chance)
 
 
@@ -34,10 +30,6 @@ def receipt_key(group: bytes, run: bytes, stamp: int, chance: int) -> bytes:
 
 
 def origin_of(key: bytes) -> tuple[bytes, int] | None:
-    """Returns which node process has made an internal key, as that process's id, and the timestamp at which it did so.
-    Returns None for a key that is not internal.
-
-    An *internal key* stores a transaction's decision to commit or abort, or the reply to a forwarded command.
-    """
+    """Returns the run and the stamp in an internal key, or None for any other key."""
     match = is_internal_key(key)
     return (bytes.fromhex(match["run"].decode()), int(match["stamp"], 16)) if match else None

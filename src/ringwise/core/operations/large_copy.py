@@ -53,9 +53,7 @@ def content_of_result(role: str, result: Combination) -> Content:
 
 
 def content_of(role: str, record: bytes, wall_ms: int) -> Content:
-    """Returns a `Content`, which supplies the members of the collection in `record` batch by batch, for a copy that is too
-    large for one message. `role` is the content type that tells the kind of collection, such as set or hash.
-    """
+    """Returns the collection of the content type `role` in `record`, as the content of a large copy."""
     source = source_in(role, record, wall_ms)
     return Content(role, source.batches, source=source)
 
@@ -68,20 +66,13 @@ def is_absent(working_copy: WorkingCopy) -> bool:
 
 
 def has_placed(working_copy: WorkingCopy, actor: bytes) -> bool:
-    """Returns whether a certain copy of a large collection was ever stored in this key.
-
-    Each such copy writes its versions under a writer id of its own, `actor`. So the copy was stored if the key's version
-    vector has that id.
-    """
+    """Returns whether the copy whose versions `actor` has written was ever stored under this key."""
     return versions.seen_dots(working_copy.record).has_actor(actor)
 
 
 def place_staged(working_copy: WorkingCopy, actor: bytes, replaces: bool, expiry_ms: int) -> bool:
-    """Replaces whatever the key holds by a copy of a large collection, and returns True. Returns False instead if the key
-    exists and `replaces` is false.
-
-    The key's owners must have received the copy beforehand. They keep it aside under the id `actor`. Raises Busy if this node
-    has no copy with that id.
+    """Replaces whatever the key holds by the copy that is staged under `actor`. Returns False instead if the key exists and
+    `replaces` is false. Raises Busy if this node lacks the copy.
     """
     if not replaces and working_copy.exists():
         return False

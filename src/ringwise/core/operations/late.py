@@ -33,12 +33,7 @@ from ringwise.core.operations.working_copy import WorkingCopy
 
 
 def with_late(state: bytes, late: bytes) -> bytes:
-    """Merges `late`, a record that was written without Paxos, into `state`, the record of a linearizable key, and returns the
-    result.
-
-    A value in `late` takes effect unless the key has a newer value. Collection members and counter increments are merged.
-    Merging the same `late` again changes nothing.
-    """
+    """Merges the ordinary record `late` into the linearizable record `state`. To merge it again changes nothing."""
     if versions.has_seen_all(state, late):
         return state
     if any((large := as_indexed(each)) is not None and not is_inline(large) for each in (state, late)):
@@ -52,12 +47,7 @@ def with_late(state: bytes, late: bytes) -> bytes:
 
 
 def _with_late_in_pages(state: bytes, late: bytes) -> bytes:
-    """Merges `late`, a record that was written without Paxos, into `state`, the record of a linearizable key, and returns the
-    result. It handles the case that one of the two records is a large collection.
-
-    To decide which versions survive, it lets one member stand for each large collection. So it never has to hold a whole
-    collection in memory.
-    """
+    """Does as `with_late` if one record is a large collection. One member stands for it, so it is never in memory as a whole."""
     merged = versions.merge(
         state, with_linearizable_flag(late) if has_linearizable_flag(state) and is_set_aside(late) else late
     )
@@ -100,11 +90,8 @@ def _with_one_member(record: bytes, is_newest: bool) -> list[Sibling]:
 def _kept(
     kept: list[Sibling], agreed: list[Sibling], seen: DotSet, is_in_late: Callable[[Sibling], bool]
 ) -> list[Sibling]:
-    """Returns the versions that a linearizable key keeps when a write that was made without Paxos is merged into it.
-
-    `kept` has the candidates, which result from a plain merge of the key's record with the write. `agreed` has the key's
-    versions before that merge. `seen` has the ids of all versions that the key had seen by then. `is_in_late` tells whether a
-    version is part of the write.
+    """Returns which versions of a plain merge, `kept`, a linearizable key keeps. Before the merge, it had the versions `agreed`,
+    and had seen the dots `seen`.
     """
     new = set(versions.unseen(kept, seen))
     value = newest_of(kept)
@@ -120,27 +107,21 @@ def _kept(
 
 
 def _is_after(version: Sibling, value: Sibling) -> bool:
-    """Returns whether `version` survives beside `value`, the key's newest value or tombstone. It survives if it is a
-    collection member, an expiry or an increment that was written after `value`.
-    """
+    """Returns whether `version` is a member, an expiry or an increment that was written after the key's newest `value`."""
     if version.content_type == CONTRIBUTION and not version.value.startswith((base_tag(value), b"\0")):
         return value.tombstone and version.flags > value.stamp  # its counter began later (V9)
     return not is_value(version) and version.stamp >= value.stamp
 
 
 def _replaces(version: Sibling, value: Sibling) -> bool:
-    """Returns whether `version` overrides `value`, because it is a newer value or a newer member of a collection. If two
-    values have the same timestamp, the ids of their writers decide (V6).
-    """
+    """Returns whether `version` overrides `value`, because it is a newer value or a newer member (V6)."""
     if is_value(version):
         return age_key(version) > age_key(value)
     return version.stamp >= value.stamp and version.content_type not in (EXPIRY, CONTRIBUTION)
 
 
 def _type_of(version: Sibling) -> str:
-    """Returns a label that is equal for all versions of one type of value, or "" for versions that go with any type, such as
-    tombstones and expiries.
-    """
+    """Returns a label that all versions of one type share, or "" for those that go with any type, such as expiries."""
     if version.tombstone or version.content_type in (EXPIRY, MEMBER_TOMBSTONE):
         return ""
     is_string = is_value(version) or version.content_type == CONTRIBUTION
@@ -153,11 +134,8 @@ def _of_last_type(siblings: list[Sibling]) -> list[Sibling]:
 
 
 def merge_late(working_copy: WorkingCopy, incarnation: bytes, late: bytes) -> None:
-    """Merges `late`, a record that was written without Paxos, into the working copy of a linearizable key. The versions in
-    `late` keep their ids and timestamps.
-
-    `incarnation` is the key prefix that the bucket had when `late` was written. Raises Flushed if the prefix has changed,
-    which means that the bucket was emptied.
+    """Merges an ordinary record, whose versions keep their dots and stamps, into a linearizable key. Raises Flushed if the
+    bucket's prefix is no longer `incarnation`.
     """
     if incarnation != working_copy.bucket.prefix:
         raise Flushed
@@ -166,11 +144,8 @@ def merge_late(working_copy: WorkingCopy, incarnation: bytes, late: bytes) -> No
 
 
 def drop_removed(working_copy: WorkingCopy, *pairs: bytes) -> None:
-    """Drops the tombstones of some removed members of a collection. `pairs` alternates the name of a member and a digest of
-    that member's versions. A member whose digest has changed since is skipped.
-
-    These tombstones serve to cancel delayed increments of the members. So the caller must have made sure that no such
-    increment can still arrive (V8).
+    """Drops what some removed members have left. `pairs` alternates their names and digests, and a changed member is skipped.
+    The caller must have made sure that no delayed increment of them can still arrive (V8).
     """
     digests = zip(pairs[::2], pairs[1::2], strict=True)
     if names := [name for name, digest in digests if removals.digest_of_member(working_copy.record, name) == digest]:

@@ -27,19 +27,15 @@ def has_expired(state: bytes, at_ms: int) -> bool:
 
 
 def ended(state: bytes, dots: DotSource) -> bytes:
-    """Returns the record `state` with its value replaced by a tombstone, to make an expiry permanent.
-
-    The tombstone's timestamp is just above the value's, and not the present time. So a delayed SET that is newer than the
-    value still takes effect.
+    """Returns `state` with a tombstone in place of its value, to make an expiry permanent. Its stamp is just above the value's,
+    so that a delayed SET which is newer than the value still takes effect.
     """
     return dots.write(state, structs.replace(DELETE, context=versions.context_of(state)), 0)
 
 
 def without_expired(state: bytes, at_ms: int, dots: DotSource) -> bytes:
-    """Returns the record `state` with every expiry up to `at_ms` made permanent, so that no owner shows the expired data,
-    whatever its clock says.
-
-    An expired key gets a tombstone. A hash with expired fields stores the time up to which its fields count as expired.
+    """Returns `state` with every expiry up to `at_ms` made permanent, for the key and its fields, whatever an owner's clock
+    says.
     """
     # hot path
     if expiries.has_no_expiry(state):
@@ -50,10 +46,8 @@ def without_expired(state: bytes, at_ms: int, dots: DotSource) -> bytes:
 
 
 def mark(working_copy: WorkingCopy) -> None:
-    """Marks the key's record as linearizable, unless it is marked already.
-
-    First it makes permanent every expiry that has passed by this node's clock. Until now, each node has judged the key's
-    expiry by its own clock, so clients may have seen that data vanish.
+    """Gives the record the linearizable flag. First it makes permanent what has expired by this node's clock, because clients
+    may have seen that data vanish.
     """
     # hot path
     if not has_linearizable_flag(record := working_copy.record):

@@ -57,9 +57,7 @@ class _Ends:
         self.size = size_of(record)  # in bytes, at most
 
     def pop(self, working_copy: WorkingCopy, left: bool, count: int) -> list[bytes]:
-        """Removes `count` elements from the left or the right end, and returns them in the order of their removal. `count`
-        must be between 1 and the length of the list.
-        """
+        """Removes `count` elements from one end, at least one and at most all, and returns them in the order of their removal."""
         if count > AT_ONCE:
             return _pop_many(working_copy, left, count)
         self.number -= count
@@ -140,9 +138,7 @@ def _pop_many(working_copy: WorkingCopy, left: bool, count: int) -> list[bytes]:
 
 
 def list_push(working_copy: WorkingCopy, bytes_max: int, left: bool, creates: bool, *elements: bytes) -> int:
-    """Pushes elements onto the left or the right end of a list, and returns its new length. An absent key stays absent unless
-    `creates` is set.
-    """
+    """Pushes elements onto one end of a list, and returns its new length. An absent key stays absent unless `creates` is set."""
     # hot path
     ends = working_copy.sum if type(working_copy.sum) is _Ends else _Ends(working_copy)
     if ends.number or creates:
@@ -172,11 +168,10 @@ def list_pop(working_copy: WorkingCopy, left: bool, count: int) -> list[bytes] |
 
 
 def list_trim(working_copy: WorkingCopy, start: int, stop: int, most: int = 0) -> list[tuple[bool, Stretch]]:
-    """Trims the key's list to the indexes from `start` to `stop`, as LTRIM does, and returns [].
+    """Trims the list as LTRIM does, and returns [].
 
-    If `most` is not 0 and more than `most` elements would go, it removes nothing. Instead it returns the arguments with which
-    `list_remove` can do the work in parts: one item (left, (low, high, stamp)) for each end to trim. `left` tells the end.
-    `low` and `high` are the sort keys of the first and the last element to remove. `stamp` is the record's newest timestamp.
+    If `most` is not 0 and more elements would go, it removes nothing. It then returns, for each end to trim, whether it is the
+    left one, and the stretch that `list_remove` can remove in parts.
     """
     ends = working_copy.sum if type(working_copy.sum) is _Ends else _Ends(working_copy)
     first, end = span(start, stop, size := ends.number)
@@ -228,14 +223,10 @@ def list_insert(working_copy: WorkingCopy, bytes_max: int, before: bool, pivot: 
 def list_remove(
     working_copy: WorkingCopy, left: bool, most: int, low: SortKey, high: SortKey, stamp: int, *equal: bytes
 ) -> tuple[int, Stretch | None]:
-    """Removes the list elements whose sort keys lie between `low` and `high`, beginning at the left or the right end. An
-    element's *sort key* fixes its place in the list, and does not shift as an index does.
+    """Removes up to `most` elements with sort keys from `low` to `high`, from one end on. Returns their number, and the stretch
+    for the next call, or None if nothing is left.
 
-    If `equal` is given, only elements with that value are candidates. One call handles up to `most` candidates, or all if
-    `most` is 0. Elements that were written after the timestamp `stamp` stay, unless `stamp` is 0.
-
-    Returns the number of removed elements, and the (low, high, stamp) for the next call. The second item is None if no
-    candidates are left.
+    A `most` of 0 means all. With `equal`, only elements with that value count. Those written after a nonzero `stamp` stay.
     """
     elements = _elements(working_copy)
     stamp = stamp or versions.max_stamp(working_copy.record)
@@ -271,9 +262,7 @@ def list_store(working_copy: WorkingCopy, bytes_max: int, elements: Sequence[byt
 
 
 def list_store_entries(working_copy: WorkingCopy, bytes_max: int, entries: Sequence[bytes]) -> None:
-    """Replaces whatever the key holds by a list of `entries`. Each entry is an element of another list, encoded together with
-    the sort key that fixes its place. The new list keeps these sort keys.
-    """
+    """Replaces whatever the key holds by the entries of another list, which keep their sort keys."""
     if len(entries) > AT_ONCE:
         in_parts(
             working_copy,
@@ -288,11 +277,7 @@ def list_store_entries(working_copy: WorkingCopy, bytes_max: int, entries: Seque
 def list_merge(
     working_copy: WorkingCopy, bytes_max: int, entries: Sequence[bytes], removed: Sequence[Sibling] = ()
 ) -> None:
-    """Adds `entries` to the key's list, which is a copy of another list, and deletes the elements `removed` from it.
-
-    Each entry is an element of the source list, encoded together with the sort key that fixes its place. The copy keeps these
-    sort keys, so both lists have the same order.
-    """
+    """Adds entries of another list to its copy under this key, with their sort keys, and deletes the entries `removed`."""
     _write(working_copy, _elements(working_copy), [(ENTRY, each) for each in entries], removed, bytes_max, EDITED)
 
 
@@ -311,9 +296,7 @@ def list_put(working_copy: WorkingCopy, bytes_max: int, left: bool, element: byt
 
 
 def list_drop(working_copy: WorkingCopy, sort_key: SortKey, element: bytes) -> bool:
-    """Removes the list element whose sort key is `sort_key`, provided that it still equals `element`. Returns whether it did.
-    A *sort key* fixes an element's place in the list, and does not shift as an index does.
-    """
+    """Removes the element with this sort key, provided that it still equals `element`. Returns whether it did."""
     elements = or_list.elements(working_copy.record, working_copy.wall_ms)
     if elements is None or (at := elements.index_of(sort_key)) == len(elements):
         return False

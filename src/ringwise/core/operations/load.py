@@ -27,7 +27,7 @@ _decode_siblings = msgpack.Decoder(list[tuple[bytes, str, int, int]]).decode
 
 
 class Verdict(IntEnum):
-    """Says what has become of a saved key. Nodes send these numbers to each other, so they never change."""
+    """What has become of a saved key. Nodes send these numbers to each other, so they never change."""
 
     WRITTEN = 0
     EQUAL = 1  # The key had all of the saved value already.
@@ -38,11 +38,8 @@ class Verdict(IntEnum):
 
 
 def load_strings(working_copy: WorkingCopy, expected: bytes, sessions: bytes, siblings: bytes) -> None:
-    """Replaces the key's value by a string, which may have several siblings.
-
-    `siblings` is a msgpack list with the value, content type, flags and expiry of each sibling, the newest first. `sessions`
-    is a causal context that names the increments of RW.INCR which the value includes (V9), or is empty. Raises
-    ContextOvertaken if the key was written since the causal context `expected` was read.
+    """Replaces the key's value by a string. `siblings` is a msgpack list with the value, content type, flags and expiry of each,
+    the newest first. `sessions` is a context with the increments of RW.INCR that it includes (V9), or is empty.
     """
     _check_unchanged(working_copy, expected)
     replaced = contexts.context_with_record(Context.parse(sessions), working_copy.record) if sessions else None
@@ -54,40 +51,26 @@ def load_strings(working_copy: WorkingCopy, expected: bytes, sessions: bytes, si
 def load_collection(
     working_copy: WorkingCopy, expected: bytes, bytes_max: int, expiry_ms: int, role: bytes, *values: bytes
 ) -> None:
-    """Replaces the key's value by a collection or a HyperLogLog.
-
-    `role` names its type, and `values` has its content in the format that `copy.place` takes. Raises ContextOvertaken if the
-    key was written since the causal context `expected` was read.
-    """
+    """Replaces the key's value by a collection or a HyperLogLog of the type `role`. `values` are as `copy.place` takes them."""
     _check_unchanged(working_copy, expected)
     place(working_copy, True, bytes_max, expiry_ms, 0, role, *values)
 
 
 def load_entries(working_copy: WorkingCopy, expected: bytes, bytes_max: int, expiry_ms: int, *entries: bytes) -> None:
-    """Replaces the key's value by a list whose elements keep their original *sort keys*, the ids by which a list sorts them.
-
-    A later merge of the same saved list recognizes the elements by these sort keys. Raises ContextOvertaken if the key was
-    written since the causal context `expected` was read.
-    """
+    """Replaces the key's value by a list whose elements keep their sort keys, by which a later merge recognizes them."""
     _check_unchanged(working_copy, expected)
     place(working_copy, True, bytes_max, expiry_ms, WITH_SORT_KEYS, LIST.entry.encode(), *entries)
 
 
 def load_staged(working_copy: WorkingCopy, expected: bytes, actor: bytes, expiry_ms: int) -> None:
-    """Replaces the key's value by a large collection that was sent to the key's replicas in advance (V11).
-
-    The replicas keep that collection under `actor`, the writer's id in its version vector. Raises ContextOvertaken if the key
-    was written since the causal context `expected` was read.
-    """
+    """Replaces the key's value by the large collection that its owners have staged under `actor` (V11)."""
     _check_unchanged(working_copy, expected)
     place_body(working_copy, actor, expiry_ms)
 
 
 def restore_string(working_copy: WorkingCopy, replaces: bool, sessions: bytes, siblings: bytes) -> int:
-    """Writes a saved string to the key if the key is absent. With `replaces`, it also overwrites a different value.
-
-    Returns a `Verdict`, which says whether the string was written, and if not, why. `siblings` and `sessions` describe the
-    string, as for `load_strings`. Raises OverQuota and DisksFull.
+    """Writes a saved string, given as for `load_strings`, if the key is absent. With `replaces`, it also overwrites a different
+    value. Raises OverQuota and DisksFull.
     """
     saved = _decode_siblings(siblings)
     if working_copy.is_linearizable or working_copy.bucket.last_wins:
@@ -122,12 +105,8 @@ def restore_collection(
     role: bytes,
     *values: bytes,
 ) -> int:
-    """Writes a saved collection to the key if the key is absent. With `replaces`, it also overwrites a different value.
-
-    Returns a `Verdict`, which says whether the collection was written, and if not, why. `count` and `digest` are the
-    collection's number of members and its hash, as `fingerprint` computes them. `role` names its type, and `values` has its
-    content in the format that `copy.place` takes. The elements of a list come with the ids by which the list sorts them.
-    Raises CollectionTooLarge, OverQuota and DisksFull.
+    """Writes a saved collection, given as for `load_collection` or `load_entries`, if `judge` allows it. Raises
+    CollectionTooLarge, OverQuota and DisksFull.
     """
     verdict = judge(working_copy.record, working_copy.wall_ms, role.decode(), count, digest, replaces)
     if verdict == Verdict.WRITTEN:
@@ -138,11 +117,8 @@ def restore_collection(
 
 
 def judge(record: bytes, wall_ms: int, role: str, count: int, digest: bytes, replaces: bool) -> Verdict:
-    """Decides whether a saved collection is to be written over a key's present `record`. Returns WRITTEN if so, and otherwise
-    the `Verdict` that gives the reason.
-
-    `role` names the saved collection's type. `count` and `digest` are its number of members and its hash, as `fingerprint`
-    computes them. A different present value is overwritten only with `replaces`.
+    """Returns WRITTEN if a saved collection is to be written over `record`, and otherwise the reason. `count` and `digest` are
+    its `fingerprint`. A different value is overwritten only with `replaces`.
     """
     shown = reading.visible_version(record, wall_ms)
     if shown is None:
@@ -155,20 +131,14 @@ def judge(record: bytes, wall_ms: int, role: str, count: int, digest: bytes, rep
 
 
 def check_room(working_copy: WorkingCopy) -> None:
-    """Raises OverQuota or DisksFull if the key's bucket accepts no more data.
-
-    A client's connection usually checks that. But the writes of `ringwise undo` come through no connection, so they need this
-    check.
-    """
+    """Raises OverQuota or DisksFull if the bucket is full. The writes of `ringwise undo` pass no connection that checks that."""
     if working_copy.bucket.is_full:
         raise working_copy.bucket.no_room()
 
 
 def _check_unchanged(working_copy: WorkingCopy, expected: bytes) -> None:
-    """Raises ContextOvertaken if the key was written since the causal context `expected` was read. b"" skips the check.
-
-    An absent key always passes. It has no value to lose, and its replicas may have different tombstones, which would look
-    like writes.
+    """Raises ContextOvertaken if the key was written since `expected` was read. An absent key always passes: it has no value to
+    lose, and its owners may have different tombstones, which would look like writes.
     """
     if expected and working_copy.exists() and contexts.is_overtaken(Context.parse(expected), working_copy.record):
         raise ContextOvertaken

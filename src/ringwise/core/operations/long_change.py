@@ -16,9 +16,8 @@ TOO_MANY = "a transaction or script cannot remove so many members from such a la
 
 
 def check_removal(size_bytes: int, count: int, *, is_scattered: bool = False) -> None:
-    """Raises OverLimit if removing `count` members at once from a collection of `size_bytes` would take too much memory.
-
-    `is_scattered` means that the members are spread over the collection's disk pages, and lowers the limit.
+    """Raises OverLimit if removing `count` members at once from a collection of `size_bytes` would take too much memory. The
+    limit is lower if they are scattered over its pages.
     """
     if size_bytes > WHOLE_BYTES_MAX and count > (limit := REMOVED_MAX // (SCATTERED_SHARE if is_scattered else 1)):
         raise OverLimit(
@@ -32,9 +31,7 @@ def too_much(size_bytes: int, limit_bytes: int) -> str:
 
 
 def is_too_large(failure: Failure) -> bool:
-    """Returns whether `failure` says that an update or a transaction was refused because it would change too much data. The
-    failure may come from this node or from another one.
-    """
+    """Returns whether this node or another has refused a step because it would change too much data."""
     return failure.cause == Cause.TOO_LARGE
 
 
@@ -45,11 +42,8 @@ def in_parts[T](
     first: Callable[[Sequence[T]], int | None] | None = None,
     at_once: int = 0,
 ) -> int:
-    """Splits `items` into slices, calls `change` on each slice, and returns the sum of the results. Other work may run
-    between two calls.
-
-    If `first` is given, it is called in place of `change` for the first slice. If a call raises a Failure, the changes of all
-    slices to `working_copy` are undone.
+    """Calls `change` on each slice of `items`, or `first` on the first slice, and returns the sum of the results. Other work may
+    run between two calls. A Failure undoes the changes of all slices.
     """
     before = working_copy.record
     total = 0

@@ -26,11 +26,7 @@ from ringwise.core.operations.working_copy import WorkingCopy
 
 
 def fields_of(kind: Kind, working_copy: WorkingCopy, names: Sequence[bytes] = ()) -> Fields:
-    """Returns the fields of the key's hash, or the members of its sorted set. `kind` says which of the two types is expected.
-    Raises WrongType if the key has another type.
-
-    If `names` is given, the result may lack the fields that are not in `names`.
-    """
+    """Returns the key's fields, or at least those in `names` if given. Raises WrongType if the key is not of this kind."""
     # hot path
     pending = working_copy.sum
     if type(pending) is RowWrites and names and pending.goes_on(kind.entry, names):
@@ -50,11 +46,8 @@ def fields_of(kind: Kind, working_copy: WorkingCopy, names: Sequence[bytes] = ()
 
 @cache
 def with_headroom(bytes_max: int) -> int:
-    """Returns the size limit for a write that only changes existing members of a collection. The result is up to 1.5 times
-    the normal limit `bytes_max`.
-
-    Such a write should succeed in a full collection, because it adds no member. It still needs extra room for the metadata of
-    its new versions.
+    """Returns the size limit for a write that only changes existing members: up to 1.5 times `bytes_max`. Such a write should
+    succeed in a full collection, but needs room for its new versions.
     """
     return max(bytes_max, min(bytes_max * 3 // 2, RECORD_BYTES_MAX))
 
@@ -62,11 +55,7 @@ def with_headroom(bytes_max: int) -> int:
 def contribute(
     working_copy: WorkingCopy, fields: Fields, name: bytes, field: Field, actor: bytes, total: bytes, bytes_max: int
 ) -> None:
-    """Records an increment of the field `name` of a hash or a sorted set.
-
-    A field keeps one running total of increments for each writer. This function writes `total` as the new total of the writer
-    `actor`, and replaces that writer's earlier totals.
-    """
+    """Writes `total` as the new contribution of `actor` to the field `name`, in place of its earlier ones."""
     new = {name: (fields.kind.contribution, pack_field(name, field.tag + total))}
     origin = working_copy.origin(actor, field.base, field.counted)
     bytes_max = with_headroom(bytes_max) if field.exists else bytes_max
@@ -76,10 +65,8 @@ def contribute(
 
 
 def remove_fields(working_copy: WorkingCopy, fields: Fields, names: Sequence[bytes]) -> int:
-    """Removes the fields `names` from a hash or a sorted set, and returns how many of them existed.
-
-    A field that was ever incremented leaves a tombstone. Each increment carries its writer's running total, so without the
-    tombstone a delayed increment would bring the removed total back.
+    """Removes fields, and returns how many existed. One that was ever incremented leaves a removal, so that a delayed increment
+    does not bring its total back.
     """
     if len(names) > AT_ONCE:
         return in_parts(
@@ -102,10 +89,8 @@ def remove_fields(working_copy: WorkingCopy, fields: Fields, names: Sequence[byt
 def replace_all(
     working_copy: WorkingCopy, kind: Kind, bytes_max: int, entries: list[tuple[str, bytes]], flags: int = 0
 ) -> None:
-    """Replaces whatever the key holds by a collection of these entries.
-
-    If the key had a record, it also writes a marker with that record's newest timestamp. A delayed increment of an old member
-    is recognised by this timestamp, and is not added to the new collection.
+    """Replaces whatever the key holds by a collection of these entries. The old record's greatest stamp becomes the cut, so that
+    a delayed increment of an old member does not count.
     """
     record = working_copy.record
     tombstones = (

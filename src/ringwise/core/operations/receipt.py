@@ -25,9 +25,7 @@ EMPTIED = "the bucket was emptied meanwhile, nothing was done; try again"
 
 
 class Receipt(NamedTuple):
-    """The stored outcome of a forwarded update or transaction: its reply, or the code and the text of its error. For an
-    error, `reply` encodes the cause.
-    """
+    """The outcome of a step: its reply, or the code and the text of its error. For an error, `reply` encodes the cause."""
 
     reply: bytes
     code: str
@@ -51,11 +49,8 @@ def _keep(working_copy: WorkingCopy, receipt: bytes) -> None:
 
 
 class StepWithReceipt(WideStep, kw_only=True):
-    """Wraps a *step* (one update, `MULTI` or script), so that the step takes effect once, however often it is sent.
-
-    The step's reply is stored together with its changes, as a *receipt* under a key of its own. A *repeated try*, which is
-    sent when the first try has got no answer, finds the receipt there. The result of this wrapper is the encoded receipt. If
-    the step has no reply of its own, the receipt has the key's records before and after the step.
+    """Wraps a step, and returns its encoded receipt. If the step has no reply of its own, the receipt has the key's records
+    before and after it. A *repeated try* is sent when the first try has got no answer.
     """
 
     step: Step
@@ -104,11 +99,9 @@ class StepWithReceipt(WideStep, kw_only=True):
         return [self.receipt_key, *self.step.parts()]
 
     def run(self, working_copy: WorkingCopy) -> bytes:
-        """Runs the first try of the step on a single key, and returns the encoded receipt. It stores the receipt if the step
-        has changed the key.
+        """Runs the first try on a single key, and stores the receipt if the step has changed the key.
 
-        Raises OutOfReach if the caller has to use `run_in` instead. That is so for a repeated try, if the bucket was emptied
-        meanwhile, or if `working_copy.receipt` is None, so that the receipt cannot be stored.
+        Raises OutOfReach if `run_in` is needed: for a repeated try, an emptied bucket, or a working copy without a `receipt`.
         """
         # hot path
         if working_copy.receipt is None or self.is_repeated or working_copy.bucket.prefix != self.prefix:
@@ -127,8 +120,7 @@ class StepWithReceipt(WideStep, kw_only=True):
     def run_in(self, working_copies: WorkingCopies) -> bytes:
         """Returns the stored receipt if the step has run before. Otherwise runs the step, and returns the new receipt.
 
-        A first try stores the receipt only if the step has changed a key. A repeated try always stores it, even if the step
-        has failed. The first try may merely be delayed, and the stored receipt keeps it from running afterwards.
+        A first try stores it only after a change. A repeated try always does, so that a delayed first try cannot run afterwards.
         """
         if working_copies.bucket.prefix != self.prefix:
             raise Busy(EMPTIED, Cause.EMPTIED)

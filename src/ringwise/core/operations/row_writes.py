@@ -18,9 +18,7 @@ NewRows = dict[bytes, tuple[str, bytes]]  # by name: the content type and the va
 
 
 class RowWrites(Struct, gc=False):
-    """Writes of a collection's members that are *pending*: they are buffered, and will enter the key's record together as one
-    write.
-    """
+    """Pending writes of a collection's members, which will enter the record together."""
 
     members: Members  # the members in the record, without the pending ones
     role: str  # the content type of the collection
@@ -29,14 +27,12 @@ class RowWrites(Struct, gc=False):
     size: int  # an upper bound for the size of the record with the pending versions
 
     def goes_on(self, role: str, names: Sequence[bytes]) -> bool:
-        """Returns whether a write of the members `names` can join the pending writes. It can if the collection has the
-        content type `role`, fewer than ROWS_MAX members are pending, and none of `names` is among them.
-        """
+        """Returns whether a write of the members `names`, in a collection of the type `role`, can join the pending writes."""
         return self.role == role and len(self.new) < ROWS_MAX and self.new.keys().isdisjoint(names)
 
     def has_room(self, parts: Sequence[bytes], bytes_max: int) -> bool:
-        """Returns whether the record certainly stays within `bytes_max` if it gets the pending writes and some further
-        members. `parts` has the names and values of those further members.
+        """Returns whether the record certainly stays within `bytes_max` with further members, whose names and values are
+        `parts`.
         """
         return self.size + sum(map(len, parts)) + VERSION_BYTES_MAX * len(parts) <= bytes_max
 
@@ -57,11 +53,8 @@ def write_rows(
     noun: str = "set",
     origin: int = 0,
 ) -> None:
-    """Writes the `new` versions of some members of a collection. They replace the versions `replaced`, and the versions that
-    `members`, the collection's present content, lists as obsolete.
-
-    For a large collection, the write may be buffered in the working copy, so that successive writes become one. Raises
-    CollectionTooLarge if the record would exceed `bytes_max`.
+    """Writes new versions of some members, in place of `replaced` and of what `members` lists as obsolete. In a large
+    collection, the write may stay pending. Raises CollectionTooLarge if the record would exceed `bytes_max`.
     """
     # hot path
     record = working_copy.written

@@ -34,10 +34,8 @@ Spans: TypeAlias = tuple[range, ...]  # These are indexes of the present list.
 
 
 def merge_elements(working_copy: WorkingCopy, bytes_max: int, part: SavedPart) -> None:
-    """Inserts the saved elements that the key's list lacks, each at its saved sort key.
-
-    Sort keys follow from the time of the push. So elements that were pushed after the save stay at the ends of the list.
-    Pushed elements that are older than a stored list go before it.
+    """Inserts the saved elements that the key's list lacks, each at its saved sort key. So later pushes stay at the ends. Pushed
+    elements that are older than a stored list go before it.
     """
     present = elements(working_copy.record, working_copy.wall_ms)
     assert present is not None, "the key is a list, or absent"

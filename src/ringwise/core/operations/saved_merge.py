@@ -69,10 +69,8 @@ decode_part = msgpack.Decoder(SavedPart).decode
 
 
 def merge_part(working_copy: WorkingCopy, bytes_max: int, encoded_part: bytes) -> int:
-    """Merges a value from a backup or snapshot into the key's present value. Returns a `Verdict`, which names the outcome.
-
-    `encoded_part` is a `SavedPart`: a whole string, or some members of a collection. A key that exists keeps its expiry.
-    Raises CollectionTooLarge, NumberOverflow, OverQuota and DisksFull.
+    """Merges an encoded `SavedPart` into the key's value, and returns a `Verdict`. A key that exists keeps its expiry. Raises
+    CollectionTooLarge, NumberOverflow, OverQuota and DisksFull.
     """
     part = decode_part(encoded_part)
     shown = working_copy.visible()
@@ -97,10 +95,7 @@ def merge_part(working_copy: WorkingCopy, bytes_max: int, encoded_part: bytes) -
 
 
 def is_valid(part: SavedPart) -> bool:
-    """Returns whether the members in a piece of a saved value, which a client has sent, are valid for the type `part.role`.
-
-    The caller has to validate the contents of `part.siblings` and `part.sessions`.
-    """
+    """Returns whether the members in a client's part fit its type. The caller has to validate its siblings and its sessions."""
     if part.role == STRING:
         return bool(part.siblings) and len(part.members) <= 1 and all(map(_is_number, part.members))
     return bool(part.members) and all(_fits(part.role, member) for member in part.members)
@@ -153,10 +148,8 @@ def _merge_members(working_copy: WorkingCopy, bytes_max: int, part: SavedPart) -
 
 
 def _adds_up(working_copy: WorkingCopy, part: SavedPart, shown: Sibling | None) -> bool:
-    """Returns whether a saved string is a number that is to be added to the key like an increment, instead of being set.
-
-    `shown` is the key's present visible version, or None. An absent key gets an increment if the saved number was made by
-    increments alone. An existing key gets an increment if its own value was made by increments alone.
+    """Returns whether a saved string is a number to add like an increment. It is if increments alone have made the key's value,
+    or, for an absent key, the saved number.
     """
     if not part.members:
         return False
@@ -186,12 +179,10 @@ def _add_to_counter(working_copy: WorkingCopy, saved: Member, sessions: bytes) -
 
 
 def _includes(working_copy: WorkingCopy, contributions: Sequence[Sibling], saved: Member) -> bool:
-    """Returns whether a counter's sum already includes the saved number.
+    """Returns whether a counter includes the saved number already, because a contribution has one of its origins.
 
-    A *contribution* is the sum of one writer's increments. It carries an *origin*, the timestamp at which its counter began.
-    The saved number is included if a contribution has one of the origins in `saved`. A number that was set, as by a
-    RENAME, is never added to a counter that is certainly older, because it has replaced that counter, and may be its copy.
-    A newer counter can have a slightly smaller origin, because clocks differ and an increment backdates its stamp (R11).
+    A number that was set, as by a RENAME, is never added to a counter that is certainly older, because it may be its copy. A
+    newer counter can have a slightly smaller origin, because clocks differ and an increment backdates its stamp (R11).
     """
     certainly_older = min(saved.origins) - stamp_at(working_copy.clock.max_offset_ms)
     if not saved.is_counter and any(each.flags < certainly_older for each in contributions):
@@ -207,10 +198,7 @@ def _checked_amount(counter: HasNumber, saved: Member) -> bytes:
 
 
 def _leave_own_contribution(working_copy: WorkingCopy, contributions: Sequence[Sibling]) -> None:
-    """Makes this node's next write of the key use a new writer id, if its present id has one of these contributions.
-
-    A *contribution* is the sum of one writer's increments of a counter. A write under the same id would replace that sum.
-    """
+    """Makes this node's next write use a new actor, if a write of its present one would replace one of these contributions."""
     actor = working_copy.dots.last_actor(working_copy.record)
     if any(each.actor == actor for each in contributions):
         working_copy.dots.retire(working_copy.record)
@@ -261,10 +249,8 @@ def _add_to_field(working_copy: WorkingCopy, bytes_max: int, kind: Kind, saved: 
 
 
 def _merge_rows(working_copy: WorkingCopy, bytes_max: int, rows: dict[bytes, bytes]) -> None:
-    """Merges the rows of a saved stream into the key's stream. `rows` has the saved rows by their names.
-
-    A *row* is an entry, a consumer group, a consumer, a pending entry, or the header with the stream's last id. The function
-    adds the rows that the stream lacks, and advances the header and the groups past the added entries where that is safe.
+    """Adds the saved rows that the key's stream lacks, and moves its head and its groups past the added entries where that is
+    safe.
     """
     stream = streams.stream_of(working_copy)
     absent = [row for row in rows.values() if not (row.startswith((GROUPS, HEAD)) or _has_row(stream, row))]

@@ -53,7 +53,7 @@ class Member(Struct, array_like=True, gc=False):
 
 
 class SavedPart(Struct, array_like=True):
-    """Has a saved string, or some members of a saved collection."""
+    """A saved string, or some members of a saved collection."""
 
     role: str
     expiry_ms: Number
@@ -70,10 +70,7 @@ class SavedPart(Struct, array_like=True):
 
 
 def role_of(shown: Sibling) -> str:
-    """Returns the data type of a key whose visible version is `shown`.
-
-    The result is STRING for a string or a counter. For any other type, it is the internal content type of the version.
-    """
+    """Returns STRING if the visible version is a string or a counter, and otherwise its content type."""
     return shown.content_type if shown.content_type.startswith("\0") else STRING
 
 
@@ -82,18 +79,13 @@ def saved_siblings(shown: Sequence[Sibling]) -> list[SavedSibling]:
 
 
 def sessions_in(record: bytes) -> bytes:
-    """Returns an encoded causal context that names the increments of RW.INCR which a record has seen, or b"" if there are
-    none.
-    """
+    """Returns the token of a context with the increments of RW.INCR that a record has seen, or b"" if there are none."""
     vector, cloud = ([dot for dot in dots if is_session(dot[0])] for dots in versions.seen_dots(record).lists())
     return Context(vector, cloud).token() if vector or cloud else b""
 
 
 def parts_of(record: bytes, shown: Sibling, wall_ms: int) -> Iterator[SavedPart]:
-    """Yields the value of a record in parts, each small enough to be merged into a key by one update.
-
-    `shown` is the record's visible version. A string is always one part.
-    """
+    """Yields the value of a record in parts, each small enough for one step. `shown` is its visible version."""
     role = role_of(shown)
     if role == STRING:
         siblings = saved_siblings(reading.siblings(record, wall_ms))
@@ -128,10 +120,9 @@ def _numbered(members: Iterator[Member]) -> Iterator[Member]:
 
 
 def fingerprint(record: bytes, shown: Sibling, wall_ms: int, members_max: int | None = None) -> tuple[int, bytes]:
-    """Returns the number of members of a collection, and a hash of its content. `shown` is the record's visible version.
+    """Returns the number of a collection's members, and a hash that is equal for collections which look the same to a client.
 
-    Two collections that look the same to a client have the same hash. If `members_max` is given, the function reads at most
-    `members_max` + 1 members, which is enough to tell that the collection is larger.
+    `shown` is the record's visible version. With `members_max`, it stops one member beyond that number.
     """
     role = shown.content_type
     members = _members_of(record, role, wall_ms)
@@ -152,18 +143,12 @@ def fingerprint(record: bytes, shown: Sibling, wall_ms: int, members_max: int | 
 
 
 def _without_time(row: bytes) -> bytes:
-    """Returns an encoded item of a stream with its idle time cleared, if the item is a consumer or a pending entry.
-
-    Any other item is returned unchanged. Comparisons have to ignore idle times, because an import does not keep them.
-    """
+    """Clears the idle time of a stream's consumer or pending entry, because an import does not keep it."""
     return stream_rows.with_time(row, 0) if row.startswith((stream_rows.CONSUMERS, stream_rows.PENDING)) else row
 
 
 def _as_number(record: bytes, shown: Sibling, wall_ms: int) -> list[Member]:
-    """Returns a list with one `Member` that has a string's value, if that value is a number. Otherwise the list is empty.
-
-    `shown` is the visible version of the string's record.
-    """
+    """Returns one member with the string's value if that is a number, and otherwise none."""
     try:
         number_of(shown.value)
     except NotANumber:
@@ -178,11 +163,7 @@ def _origins(base: Sibling | None, contributions: Sequence[Sibling]) -> list[int
 
 
 def _members_of(record: bytes, role: str, wall_ms: int) -> Iterator[Member]:
-    """Yields the visible members of the collection in a record. `role` names the collection's type.
-
-    A stream yields its entries, consumers, pending entries and header, but not its consumer groups. A HyperLogLog is one
-    member.
-    """
+    """Yields the visible members of the collection of the type `role`, without a stream's groups. A HyperLogLog is one member."""
     if role == ESTIMATE:
         yield Member(b"", reading.hyperloglog_value(record, wall_ms) or b"")
     elif role == MEMBER:
@@ -204,10 +185,7 @@ def _members_of(record: bytes, role: str, wall_ms: int) -> Iterator[Member]:
 
 
 def _rows_of(stream: Stream) -> Iterator[Member]:
-    """Yields a stream's entries, consumers, pending entries and header, in this order.
-
-    The entries have to be restored first, since XAUTOCLAIM would drop a pending entry whose entry is absent.
-    """
+    """Yields a stream's rows without its groups. The entries come first, or XAUTOCLAIM could drop their pending entries."""
     for section in (stream_rows.ENTRIES, stream_rows.CONSUMERS, stream_rows.PENDING):
         yield from (Member(b"", row.value) for row in stream.rows(section, section))
     yield Member(b"", stream.head()._replace(epoch=stream_rows.NO_EPOCH).value())

@@ -28,9 +28,7 @@ def _members(working_copy: WorkingCopy) -> Members:
 
 
 def set_add(working_copy: WorkingCopy, bytes_max: int, *members: bytes) -> int:
-    """Adds members to a set, and returns how many of them are new. If it adds any, it also drops what is left of expired
-    members from the record.
-    """
+    """Adds members, and returns how many are new. If it adds any, it also drops what expired members have left."""
     if len(members) > AT_ONCE:
         return in_parts(working_copy, members, lambda part: set_add(working_copy, bytes_max, *part))
     if type(pending := working_copy.sum) is RowWrites and pending.goes_on(MEMBER, members):
@@ -45,9 +43,7 @@ def set_add(working_copy: WorkingCopy, bytes_max: int, *members: bytes) -> int:
 
 
 def set_remove(working_copy: WorkingCopy, *members: bytes) -> int:
-    """Removes members from a set, and returns how many of them existed. One tombstone replaces all versions of these members
-    that this node has seen, so a concurrent addition survives.
-    """
+    """Removes members, and returns how many existed. A concurrent addition survives."""
     if len(members) > AT_ONCE:
         return in_parts(working_copy, members, lambda part: set_remove(working_copy, *part))
     present = _members(working_copy)
@@ -63,9 +59,7 @@ def set_remove(working_copy: WorkingCopy, *members: bytes) -> int:
 
 
 def set_pop(working_copy: WorkingCopy, count: int, seed: int) -> list[bytes]:
-    """Removes up to `count` random members from a set, and returns them. The choice depends on `seed`, so a retry with the
-    same seed on the same set picks the same members.
-    """
+    """Removes up to `count` random members, and returns them. The same seed picks the same members of the same set."""
     chosen = by_chance(_members(working_copy).by_name, count, Random(seed))
     set_remove(working_copy, *chosen)
     return chosen

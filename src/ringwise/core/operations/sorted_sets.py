@@ -26,11 +26,8 @@ COUNTS_CHANGED = 16  # ZADD with CH
 
 
 def score_set(working_copy: WorkingCopy, bytes_max: int, conditions: int, *pairs: bytes) -> int:
-    """Sets the scores of members, for ZADD. `pairs` alternates members and encoded scores. `conditions` has ZADD's options,
-    such as NX or GT, as bits.
-
-    Returns the number of new members. If `conditions` has the bit COUNTS_CHANGED (the option CH), members whose score has
-    changed count too.
+    """Sets members and encoded scores, which `pairs` alternates. `conditions` has the options of ZADD as bits. Returns the
+    number of new members, and with COUNTS_CHANGED also of changed ones.
     """
     if len(pairs) > AT_ONCE:
         return in_parts(working_copy, pairs, lambda part: score_set(working_copy, bytes_max, conditions, *part))
@@ -52,9 +49,7 @@ def score_set(working_copy: WorkingCopy, bytes_max: int, conditions: int, *pairs
 
 
 def _meets(old: float | None, new: float, conditions: int) -> bool:
-    """Returns whether a member may go from the score `old` (None if it is absent) to `new`. NX allows only new members, and
-    XX only existing ones. With GT or LT, an existing score must rise or fall.
-    """
+    """Returns whether the options of ZADD let a member go from the score `old`, or from None if it is absent, to `new`."""
     if old is None:
         return not conditions & XX
     return not (conditions & NX or (conditions & GT and new <= old) or (conditions & LT and new >= old))
@@ -63,9 +58,6 @@ def _meets(old: float | None, new: float, conditions: int) -> bool:
 def _write_entries(
     working_copy: WorkingCopy, fields: Fields, payloads: Mapping[bytes, Payload], bytes_max: int
 ) -> None:
-    """Writes a new score for each member of a sorted set that `payloads` names. The new version of a member replaces the
-    versions that the member has in `fields`, the set's present content.
-    """
     new: NewRows = {}
     replaced: list[Sibling] = []
     for name, payload in payloads.items():
@@ -78,9 +70,7 @@ def _write_entries(
 def score_increment(
     working_copy: WorkingCopy, bytes_max: int, conditions: int, member: bytes, amount: Payload
 ) -> float | None:
-    """Adds an amount to a member's score, and returns the new score. Returns None if `conditions`, ZADD's options such as NX
-    or GT, forbid the change. Raises ScoreNotANumber if the sum is NaN.
-    """
+    """Adds to a member's score, and returns the new one, or None if `conditions` forbid that. Raises ScoreNotANumber for NaN."""
     # hot path
     fields = fields_of(SORTED, working_copy, (member,))
     field = fields.of(member)
@@ -108,9 +98,7 @@ def score_remove(working_copy: WorkingCopy, *members: bytes) -> int:
 
 
 def score_pop(working_copy: WorkingCopy, count: int, highest: bool) -> Ranked:
-    """Removes up to `count` members with the lowest scores from a sorted set, or those with the highest scores if `highest`
-    is set. Returns them as (score, member), in the order of their removal.
-    """
+    """Removes up to `count` members with the lowest or highest scores, and returns them in the order of their removal."""
     fields = fields_of(SORTED, working_copy)
     members = ranked(fields.scores())
     chosen = list(members[: -count - 1 : -1] if highest else members[:count])
@@ -119,11 +107,7 @@ def score_pop(working_copy: WorkingCopy, count: int, highest: bool) -> Ranked:
 
 
 def score_take(working_copy: WorkingCopy, count: int, highest: bool) -> Ranked:
-    """Removes and returns up to `count` members with the lowest or highest scores, for ZMPOP and the blocking pops.
-
-    It does the same as `score_pop`, but table.py registers it differently. The command that runs `score_take` gets this
-    return value, whereas the command that runs `score_pop` gets the key's records before and after.
-    """
+    """Does as `score_pop`, for ZMPOP and the blocking pops. Its sender gets the result, and not the key's records (table.py)."""
     return score_pop(working_copy, count, highest)
 
 
@@ -139,11 +123,10 @@ def score_remove_range(working_copy: WorkingCopy, by: bytes, start: bytes, stop:
 def score_remove_part(
     working_copy: WorkingCopy, by: bytes, start: bytes, stop: bytes, most: int, *rest: bytes
 ) -> tuple[int, list[bytes]]:
-    """Removes up to `most` members of a range from a sorted set, so that a large range can be removed in several calls.
-    Returns the number of removed members, and the `rest` to pass to the next call.
+    """Removes up to `most` members of a range. Returns their number, and the `rest` for the next call, which is empty at the
+    end.
 
-    `rest` has the score and the name of the first and of the last member that are still to be removed. It is empty when none
-    are left. Later calls use these bounds in place of `start` and `stop`, because ranks shift as members are removed.
+    `rest` has the score and the name of the first and the last member that are left, because ranks shift as members go.
     """
     fields = fields_of(SORTED, working_copy)
     range_ = Range(by, start, stop)

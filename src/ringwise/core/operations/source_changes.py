@@ -64,18 +64,14 @@ _decode_changes = msgpack.Decoder(list[Change]).decode
 
 
 def is_replaced(role: str, record: bytes, wall_ms: int) -> bool:
-    """Returns whether a collection was deleted as a whole, or replaced by a value of another type. `record` is the stored
-    state of its key, and `role` is the content type of its members.
-    """
+    """Returns whether the collection of the type `role` in `record` was deleted as a whole, or replaced by another type."""
     if (shown := reading.visible_version(record, wall_ms)) is not None:
         return shown.content_type != role
     return any(each.tombstone for each in versions.living_versions(record))
 
 
 def _lookup(role: str, record: bytes, wall_ms: int) -> _Lookup:
-    """Returns a function that looks up a member of the collection in `record` by name. That function returns what a client
-    sees of the member, or None if the member is absent. It returns equal results for a collection and a copy of it.
-    """
+    """Returns a function that tells what a client sees of a member. It gives equal results for a collection and its copy."""
     if role == MEMBER:
         members = reading.members_in(record, wall_ms).by_name
         return lambda name: Shown(b"") if name in members else None
@@ -112,9 +108,7 @@ def _row_at(rows: Elements, name: bytes) -> Sibling | None:
 
 
 def changes_between(role: str, earlier: bytes, later: bytes, wall_ms: int) -> Iterator[Change]:
-    """Yields a Change for each member that differs between two states of a collection. Yields nothing if the collection was
-    deleted or replaced as a whole. It may read from the disk, so a worker thread has to call it.
-    """
+    """Yields the members that differ between two states, unless the collection was replaced as a whole. It may read the disk."""
     if is_replaced(role, earlier, wall_ms) or is_replaced(role, later, wall_ms):
         return
     before = _lookup(role, earlier, wall_ms)
@@ -125,21 +119,15 @@ def changes_between(role: str, earlier: bytes, later: bytes, wall_ms: int) -> It
 
 
 def takes_away(role: str, change: Change) -> bool:
-    """Returns whether a change removes a member of a collection, or updates a stream's consumer groups, consumers or pending
-    entries.
-    """
+    """Returns whether a change removes a member, or updates a stream's groups, consumers or pending entries."""
     return change.after is None or (role == STREAM.entry and change.after.value < stream_rows.ENTRIES)
 
 
 def leave(working_copy: WorkingCopy, role: bytes, context: bytes) -> tuple[bytes, bool] | None:
-    """Deletes the source key of a RENAME, after its large collection was copied to the target key.
+    """Deletes the versions of the source that `context` covers, or all versions if a member was incremented since the copy.
 
-    It deletes only the copied versions, which the causal `context` names. But if a client has incremented a member since the
-    copy was made, it deletes all versions.
-
-    Returns a record with the changes made since the copy, and whether those changes were deleted too. That record is b"" if
-    the collection was deleted or replaced meanwhile. Returns None, and deletes nothing, if the changes are too many to be
-    listed.
+    Returns a record with the changes since the copy, and whether they were deleted, too. That record is b"" if the collection
+    was replaced meanwhile. Returns None, and deletes nothing, if the changes are too many to be listed.
     """
     record = working_copy.record
     if is_replaced(role.decode(), record, working_copy.wall_ms):
@@ -156,13 +144,9 @@ def leave(working_copy: WorkingCopy, role: bytes, context: bytes) -> tuple[bytes
 
 
 def put_changes(working_copy: WorkingCopy, bytes_max: int, content_type: bytes, expiry_ms: int, packed: bytes) -> None:
-    """Applies to the target key of a RENAME the changes that clients have made to the source key since it was copied.
-    `packed` is a list of `Change`, encoded with msgpack.
+    """Applies an encoded list of `Change` to the target, unless its collection has expired or was replaced as a whole.
 
-    If a client has changed the same member at the target, the target's value stays. Only increments of both keys add up.
-    Nothing happens if the target's collection has expired, or was deleted or replaced as a whole.
-
-    A collection loses its expiry when it becomes empty. So a target that was empty gets the expiry `expiry_ms` again.
+    A collection loses its expiry when it becomes empty. So a target that was empty gets `expiry_ms` again.
     """
     role = content_type.decode()
     changes = _decode_changes(packed)
@@ -215,10 +199,7 @@ def _put_rows(
 
 
 def _add_difference(working_copy: WorkingCopy, bytes_max: int, kind: Kind, change: Change) -> None:
-    """Carries an increment over from the source key of a RENAME to the target key. `change` has a member's numbers at the
-    source, before and after. Their difference is added to the same member at the target, but only if a client has incremented
-    it there.
-    """
+    """Adds the change of a member's number at the source to that member at the target, if a client has incremented it there."""
     name, before, after = change
     if after is None or not maps.fields_of(kind, working_copy).of(name).counted:
         return

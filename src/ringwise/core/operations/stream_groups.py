@@ -38,9 +38,7 @@ Delivered: TypeAlias = list[bytes]  # the values of entries; one that was delete
 
 
 class Counts(NamedTuple):
-    """A stream's metadata (`head`), length and first id. They tell how many entries a consumer group has read, unless entries
-    were deleted from the middle of the stream.
-    """
+    """What tells how many entries a group has read, unless entries were deleted from the middle of the stream."""
 
     head: Head
     length: int
@@ -63,9 +61,7 @@ class Counts(NamedTuple):
         return max(UNKNOWN, head.added - self.length + (id_ == self.first))
 
     def read_with(self, read: int, last: Id, id_: Id) -> int:
-        """Returns a consumer group's number of read entries after it reads one more, or UNKNOWN if that cannot be told. So
-        far, the group has read `read` entries, up to the id `last`. `id_` is the id of the next entry.
-        """
+        """Returns how many entries a group has read with the entry `id_`, or UNKNOWN. So far it has read `read`, up to `last`."""
         if read != UNKNOWN and last >= self.first and not self.has_gap_from(last):
             return min(read + 1, COUNT_MAX)
         return self.added_upto(id_) if self.head.added else read
@@ -107,19 +103,14 @@ class _Visit:
         self._pending[id_] = self._changed[self._section + id_] = None
 
     def advance(self, id_: Id, read: int) -> None:
-        """Notes that the consumer group has delivered all entries up to this id. `read` is the group's new total of read
-        entries.
-        """
+        """Notes that the group has delivered all entries up to this id, and so has read `read` entries."""
         ahead = [each for each in self.group.cursors if each.id > id_]
         value = Group(self.group.name, read, [cursor_at(self.working_copy, self.stream.epoch(), id_), *ahead]).value()
         self._changed[value[NAME]] = value
 
     def end(self, bytes_max: int) -> None:
-        """Writes the collected changes, and the time at which the consumer was last seen. If there are no changes, it writes
-        that time at most once every SEEN_STEP_MS.
-
-        These writes may grow the stream to 1.5 times its size limit `bytes_max`, so that consumers can still read a full
-        stream.
+        """Writes the changes, and when the consumer was last seen. Without changes, it does so at most once every SEEN_STEP_MS.
+        The stream may grow to 1.5 times `bytes_max`, so that consumers can still read a full one.
         """
         stream = self.stream
         now_ms = self.working_copy.now_ms
@@ -141,11 +132,8 @@ def _rows_of(stream: Stream, group: bytes) -> list[Sibling]:
 
 
 def group_set(working_copy: WorkingCopy, bytes_max: int, stream: Stream, name: bytes, last: Id, read: int) -> None:
-    """Creates a consumer group, or updates an existing one, with `last` as its last delivered id and `read` as its number of
-    read entries.
-
-    A network partition may have left consumers or pending entries of a destroyed group with the same name. Creating the group
-    deletes them.
+    """Creates or updates a group, which has delivered up to `last`, and has read `read` entries. Creating it deletes what a
+    partition may have left of a destroyed group with the same name.
     """
     old = stream.row(rows.group_name(name))
     head = stream.head()
@@ -236,11 +224,10 @@ class Claim(NamedTuple):
 
 
 def _claim(visit: _Visit, claim: Claim, id_: Id) -> Delivered | None:
-    """Transfers the stream entry `id_` to the consumer of an XCLAIM or XAUTOCLAIM, if the entry has been idle for long
-    enough. An entry that is not pending is transferred only with FORCE.
+    """Transfers the entry `id_` to the claiming consumer, if it has been idle for long enough, or is not pending and is forced.
 
-    Returns a list with the encoded entry, or with several if concurrent XADDs chose the same id. Returns an empty list if
-    nothing is transferred. If the stream no longer has the entry, it drops the id from the pending entries, and returns None.
+    Returns the entries with that id, or [] if nothing is transferred. If the stream has none, the id is no longer pending, and
+    the result is None.
     """
     pending = visit.pending(id_)
     twins = [each.value for each in visit.stream.between_ids(id_, id_)]

@@ -48,19 +48,14 @@ def write(
     removed: Sequence[Sibling | None],
     bytes_max: int = 0,
 ) -> None:
-    """Adds and removes rows of a stream in one write. A *row* stores one entry, consumer group, consumer or pending entry, or
-    the stream's metadata. `added` has the encoded new rows. `removed` has the old rows, and may contain None, which is
-    ignored.
-    """
+    """Adds the encoded rows `added` and removes the rows `removed` in one write. None in `removed` is ignored."""
     new = [(ROW, value) for value in added]
     tombstones, replaced = stream.change(bool(new), list(filter(None, removed)))
     working_copy.write_each(tombstones + new, replaced, bytes_max, STREAM.noun)
 
 
 def remove(working_copy: WorkingCopy, stream: Stream, removed: Sequence[Sibling]) -> None:
-    """Removes these rows from a stream. A *row* stores one item, such as an entry or a consumer. Many rows are removed in
-    portions, with pauses for other work.
-    """
+    """Removes these rows. Many are removed in parts, with pauses for other work."""
     if len(removed) > AT_ONCE:
         in_parts(working_copy, removed, lambda part: write(working_copy, stream_of(working_copy), (), part))
     elif removed:
@@ -68,9 +63,7 @@ def remove(working_copy: WorkingCopy, stream: Stream, removed: Sequence[Sibling]
 
 
 class _Ends:
-    """A stream with XADDs and trims that are not written to its stored record yet. `new` has the appended entries, and
-    `trimmed` has the stored entries that were cut from the front.
-    """
+    """A stream with XADDs and trims that are not in its record yet."""
 
     __slots__ = ("added", "head", "last", "new", "number", "size", "start", "stored", "tag", "trimmed")
 
@@ -117,8 +110,8 @@ class _Ends:
         return count if count == length else max(0, count - (self.added - self.number + count) % trim.block)
 
     def check_trim(self, count: int) -> None:
-        """Raises OverLimit if `count` entries are too many to remove in one atomic update. There is no limit if few entries
-        remain, because the replicas are then sent the remaining entries instead of a list of the removed ones.
+        """Raises OverLimit if `count` entries are too many for one step. If few remain, there is no limit, since those travel
+        whole.
         """
         check_removal(self.size * (self.number - count) // (self.number or 1), count)
 
@@ -192,10 +185,8 @@ def _remove_oldest(working_copy: WorkingCopy, count: int) -> None:
 def stream_trim(
     working_copy: WorkingCopy, most: int, length: int, below: bytes, block: int, limit: int
 ) -> tuple[int, bytes]:
-    """Trims a stream as XTRIM does, but removes at most `most` entries. The last four arguments are the fields of a `Trim`.
-
-    Returns the number of removed entries, and the value to pass as `below` to a further call that continues the trim. That
-    value is b"" if the trim is complete.
+    """Trims a stream as XTRIM does, but by at most `most` entries. The last four arguments are the fields of a `Trim`. Returns
+    the number of removed entries, and the `below` for a further call, or b"" if the trim is complete.
     """
     ends = _Ends(working_copy)
     if not (count := ends.excess(Trim(length, below, block, limit))):
@@ -228,19 +219,13 @@ def stream_set_head(working_copy: WorkingCopy, stream: Stream, head: Head) -> No
 
 
 def cursor_at(working_copy: WorkingCopy, epoch: bytes, id_: Id) -> rows.Cursor:
-    """Returns the cursor of a consumer group that has delivered all present entries of the stream up to this id. The cursor
-    includes the key's version vector. So the group can recognise an entry with a lower id that arrives later from another
-    replica.
-    """
+    """Returns the cursor of a group that has delivered all present entries up to this id."""
     return rows.Cursor(id_, epoch, *versions.seen_dots(working_copy.record).lists())
 
 
 def copied_group(stream: Stream, group: rows.Group) -> bytes:
-    """Returns a consumer group, encoded for storage in a copy of its stream.
-
-    An entry can arrive late from another replica, with an id below the group's last delivered id. The group recognises such
-    an undelivered entry by the id of its version. A copy has new version ids, so the group would miss the entry there.
-    Therefore the copied group's last delivered id is set to just before the first such entry.
+    """Encodes a group for a copy of its stream. A group recognizes an undelivered entry below its last id by the entry's dot,
+    but a copy has new dots. So the copied group's last id is just before the first such entry.
     """
     last = group.last
     read = group.read
@@ -252,18 +237,14 @@ def copied_group(stream: Stream, group: rows.Group) -> bytes:
 
 
 def copied_rows(stream: Stream) -> list[bytes]:
-    """Returns the encoded consumer groups, consumers, pending entries, entries and metadata of a stream. `stream_store` makes
-    a copy of the stream from this list.
-    """
+    """Returns the encoded rows from which `stream_store` makes a copy of the stream."""
     groups = [copied_group(stream, group) for group in stream.groups()]
     others = [*stream.rows(rows.CONSUMERS, rows.CONSUMERS), *stream.rows(rows.PENDING, ENTRIES)]
     return [*groups, *[each.value for each in others], stream.head()._replace(epoch=rows.NO_EPOCH).value()]
 
 
 def stream_store(working_copy: WorkingCopy, bytes_max: int, values: Sequence[bytes]) -> None:
-    """Replaces whatever the key holds by a stream. `values` has the stream's encoded entries, consumer groups and other
-    parts, as `copied_rows` returns them.
-    """
+    """Replaces whatever the key holds by a stream of the encoded rows `values`."""
 
     def begin(part: Sequence[bytes]) -> None:
         replace_all(working_copy, STREAM, bytes_max, [(ROW, value) for value in part])
@@ -278,10 +259,7 @@ def stream_store(working_copy: WorkingCopy, bytes_max: int, values: Sequence[byt
 
 
 def stream_load(working_copy: WorkingCopy, bytes_max: int, values: Sequence[bytes]) -> None:
-    """Imports encoded entries, consumer groups, consumers, pending entries and metadata into a stream. Each item replaces a
-    stored item with the same id or name. The idle times of imported consumers and pending entries begin now. The stream's
-    last id never decreases.
-    """
+    """Imports encoded rows, each in place of the row with its name. Idle times begin now, and the last id never decreases."""
     stream = stream_of(working_copy)
     new = {}
     head = stream.head()
@@ -301,10 +279,8 @@ def stream_load(working_copy: WorkingCopy, bytes_max: int, values: Sequence[byte
 def stream_merge(
     working_copy: WorkingCopy, bytes_max: int, values: Sequence[bytes], removed: Sequence[Sibling]
 ) -> None:
-    """Brings a copy of a stream up to date with changes of the original. `values` has the encoded entries, consumer groups
-    and other items to write. `removed` has the stored items to delete.
-
-    Consumer groups will deliver an added entry even if its id is below their last delivered id.
+    """Brings a copy of a stream up to date, by writing the encoded rows `values` and deleting the rows `removed`. Groups will
+    deliver an added entry even if its id is below their last one.
     """
     stream = stream_of(working_copy)
     head = stream.head()
@@ -325,11 +301,7 @@ def stream_merge(
 
 
 def _put_groups(working_copy: WorkingCopy, bytes_max: int, values: Iterable[bytes]) -> None:
-    """Writes the consumer groups that are among `values`, the encoded items of a stream.
-
-    A group stores the version ids of the entries that it has delivered. An entry gets its version id when it is written, so
-    the entries must be written before this call.
-    """
+    """Writes the groups among the encoded rows. A group stores the dots of delivered entries, so those must be written first."""
     if groups := {value[rows.NAME]: rows.group_in(value) for value in values if value.startswith(rows.GROUPS)}:
         stream = stream_of(working_copy)
         epoch = stream.epoch()

@@ -42,9 +42,7 @@ _viewing_decoder = msgspec.msgpack.Decoder(tuple[msgspec.Raw, msgspec.Raw, list[
 
 
 def text_of(record: bytes, wall_ms: int) -> Text | None:
-    """Returns the string value in a key's stored record, or None if the key is absent. Unlike `reading.value_of`, it avoids
-    copying a large value where it can, and returns a view that can be sliced.
-    """
+    """Does as `reading.value_of`, but returns a view of a large value where it can, instead of a copy."""
     if record and record[FORM_AT] == PAGED:
         if reading.visible_version(head_of(record), wall_ms) is None:
             return None
@@ -66,9 +64,7 @@ def append(working_copy: WorkingCopy, suffix: bytes, bytes_max: int) -> int:
 
 
 def set_range(working_copy: WorkingCopy, offset: int, part: bytes, bytes_max: int) -> int:
-    """Overwrites a string from `offset` on, and returns its new length. A gap is filled with zero bytes. An empty `part`
-    changes nothing.
-    """
+    """Overwrites a string from `offset` on, and returns its length. Zeros fill a gap. An empty `part` changes nothing."""
     if not part:
         return len(text_of(working_copy.record, working_copy.wall_ms) or b"")
     if offset + len(part) > bytes_max:
@@ -77,11 +73,8 @@ def set_range(working_copy: WorkingCopy, offset: int, part: bytes, bytes_max: in
 
 
 def old_string(working_copy: WorkingCopy) -> tuple[Sibling | Write, bytes | Pages]:
-    """Returns the version of a string that clients see, and the bytes of that string. `edit` takes the content type, flags
-    and expiry from that version.
-
-    For an absent key, it returns an empty Write with the bucket's default expiry, and b"". Raises WrongType if the key holds
-    a collection or a HyperLogLog.
+    """Returns the visible version of a string, and its bytes. An absent key gives an empty Write with the bucket's default
+    expiry. Raises WrongType if the key holds a collection or a HyperLogLog.
     """
     large = as_large(working_copy.record)
     old = working_copy.string() if large is None else reading.visible_version(large.head, working_copy.wall_ms)
@@ -95,9 +88,8 @@ def old_string(working_copy: WorkingCopy) -> tuple[Sibling | Write, bytes | Page
 def edit(
     working_copy: WorkingCopy, old: Sibling | Write, text: bytes | Pages, edits: list[Edit], bytes_max: int
 ) -> int:
-    """Overwrites parts of a string, writes the result as a new version, and returns the new length. Each of the `edits` is an
-    offset and the bytes to put there. `old` and `text` are the results of `old_string`. Raises StringTooLong if the length
-    would exceed `bytes_max`.
+    """Writes the string that `old_string` has returned as a new version with these edits, and returns its length. Raises
+    StringTooLong if that would exceed `bytes_max`.
     """
     # hot path
     record = working_copy.record

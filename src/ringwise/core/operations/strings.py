@@ -17,11 +17,8 @@ DELETE_KEY = Write(value=DELETES_EARLIER, tombstone=True)
 
 
 def tombstone_of_absent(record: bytes, wall_ms: int) -> Write:
-    """Returns the tombstone that a DEL writes when the key is already absent.
-
-    Each increment of a counter or a hash field carries a *tag*, which identifies the value or deletion that it adds to. The
-    new tombstone repeats the key's present tags. So an increment still counts if another node makes it without having seen
-    this DEL (core/data/types/counter.py).
+    """Returns the tombstone of a DEL that finds the key absent. It repeats the key's tag and cut, so that an increment which has
+    not seen this DEL still counts (core/data/types/counter.py).
     """
     living = versions.living_versions(record)
     return Write(cut_tag(Fields(HASH, living, wall_ms).cut) + VisibleValue(living, wall_ms).tag, tombstone=True)
@@ -39,10 +36,8 @@ def delete(working_copy: WorkingCopy) -> bool:
 
 
 def take(working_copy: WorkingCopy) -> bytes | None:
-    """Deletes a string and returns its value, for GETDEL.
-
-    For an absent key, it returns None and writes no tombstone. An earlier write may still be on its way to this node, and a
-    tombstone would delete a value that GETDEL has not returned.
+    """Deletes a string and returns its value, for GETDEL. An absent key gets no tombstone, because that would delete an earlier
+    write which is still on its way, and which GETDEL has not returned.
     """
     old = working_copy.string()
     if old is None:
@@ -54,9 +49,7 @@ def take(working_copy: WorkingCopy) -> bytes | None:
 def set_(
     working_copy: WorkingCopy, value: bytes, expiry_ms: int = 0, keeps_expiry: bool = False, returns_old: bool = False
 ) -> bytes | None:
-    """Sets the key to a string, for a SET that runs as part of an atomic update, such as a MULTI or a script. Returns the old
-    value if `returns_old` or `keeps_expiry` is set and the key existed, and otherwise None.
-    """
+    """Sets the key to a string within a step. Returns the old value, if any, with `returns_old` or `keeps_expiry`."""
     # hot path
     old = working_copy.string() if returns_old else working_copy.visible() if keeps_expiry else None
     expiry_ms = old.expiry_ms if keeps_expiry and old else expiry_ms or working_copy.default_expiry_ms
@@ -93,15 +86,11 @@ def put(working_copy: WorkingCopy, value: bytes, content_type: bytes, flags: int
 def put_unless_seen(
     working_copy: WorkingCopy, value: bytes, content_type: bytes, flags: int, expiry_ms: int, actor: bytes, counter: int
 ) -> None:
-    """Retries a SET whose first attempt has reached only some replicas. (`actor`, `counter`) is the version id of the first
-    attempt.
+    """Retries a SET whose first attempt, with the dot (`actor`, `counter`), has reached only some owners.
 
-    It writes nothing if the first attempt has taken effect: the key's causal history has that id, and neither a newer
-    concurrent version nor a collection hides the value (V5). Otherwise it writes the value as a new version that supersedes
-    the first attempt. So the first attempt changes nothing if it arrives later (V10).
-
-    Raises Busy if a collection has superseded the first attempt. It is then unknown whether the value was ever visible,
-    because the collection may have been written at the same time.
+    It writes nothing if the key has seen that dot, and nothing hides the value (V5). Otherwise it writes a version that
+    supersedes the first attempt (V10). Raises Busy if a collection has replaced that attempt, because it may never have been
+    visible.
     """
     version = versions.version_at(head := head_of(working_copy.record), actor, counter)
     is_seen = versions.seen_dots(head).has(actor, counter)
@@ -117,9 +106,7 @@ def put_unless_seen(
 def put_if_current(
     working_copy: WorkingCopy, value: bytes, content_type: bytes, flags: int, expiry_ms: int, token: bytes
 ) -> None:
-    """Writes a value only if the key has not changed since the client read it (IFCURRENT, V1). `token` is the encoded causal
-    context of that read. Raises ContextOvertaken if the key has a version that this context does not include.
-    """
+    """Writes a value, for IFCURRENT (V1). Raises ContextOvertaken if the key has changed since the context `token` was read."""
     context = _current_context(working_copy, token)
     working_copy.write(Write(value, content_type.decode("ascii"), flags, expiry_ms, context=context))
 
@@ -135,10 +122,7 @@ def delete_if_current(working_copy: WorkingCopy, token: bytes) -> None:
 
 
 def check_stamp(working_copy: WorkingCopy, context: Context) -> None:
-    """Checks the timestamp in a causal context that a client has sent, and advances this node's hybrid logical clock to it.
-    Raises StampTooFar if the timestamp is too far in the future (V7). Does nothing if the key already has a timestamp at
-    least as great.
-    """
+    """Advances the clock to the stamp of a client's context, unless the key has as great a one. Raises StampTooFar (V7)."""
     if context.stamp > versions.max_stamp(working_copy.record):
         working_copy.clock.observe(context.stamp, working_copy.now_ms)
 

@@ -36,11 +36,7 @@ class Sum(Protocol):
 
 
 class WorkingCopy(Struct, eq=False):
-    """The uncommitted state of a key during a *step*, which is one atomic update, MULTI or script.
-
-    The key's *record* is its encoded set of versions. It is stored only when the step has finished. Successive increments,
-    pushes and the like collect in `sum`, and enter the record as one write.
-    """
+    """The uncommitted record of a key. Successive increments, pushes and the like collect in `sum`, and become one write."""
 
     _record: bytes
     wall_ms: int  # values have expired up to this time
@@ -63,8 +59,8 @@ class WorkingCopy(Struct, eq=False):
     receipt: WorkingCopy | None = None
 
     def whole(self) -> bytes:
-        """Returns the record with all changes so far, after writing any pending `sum` into it. The property `record` does the
-        same, but Python calls a method much faster, so hot paths use this one.
+        """Returns the record with any pending `sum` written into it. Hot paths call this, because the property `record` is
+        slower.
         """
         if self.sum is not None:
             pending = self.sum
@@ -95,9 +91,7 @@ class WorkingCopy(Struct, eq=False):
     def apply[**P, T](
         self, operation: Callable[Concatenate[WorkingCopy, P], T], /, *arguments: P.args, **named: P.kwargs
     ) -> T:
-        """Runs a client's operation on this working copy, and returns its result. If the operation creates the key without an
-        expiry, the key gets its bucket's time to live.
-        """
+        """Runs a client's operation. If that creates the key without an expiry, the key gets its bucket's time to live."""
         if not self.bucket.rules.ttl_s or self.sum is not None or self.exists():
             return operation(self, *arguments, **named)
         result = operation(self, *arguments, **named)
@@ -115,18 +109,13 @@ class WorkingCopy(Struct, eq=False):
         return reading.shows_anything(records.head_of(record), self.wall_ms)
 
     def string(self) -> Sibling | None:
-        """Returns the version that a client sees of the key, or None if the key is absent. Raises WrongType if the key holds
-        a collection.
-        """
+        """Returns the visible version, or None if the key is absent. Raises WrongType if the key holds a collection."""
         version = self.visible()
         if version is not None and not reading.is_plain(version):
             raise WrongType
         return version
 
     def write(self, write: Write) -> None:
-        """Adds one new version to the record. It replaces the versions in the write's context, or all versions if there is no
-        context.
-        """
         self._record = self.dots.write(self.record, write, self.stamp or self.clock.issue())
 
     def stamp_to_overwrite(self) -> int:
@@ -153,11 +142,8 @@ class WorkingCopy(Struct, eq=False):
         noun: str = "set",
         origin: int = 0,
     ) -> None:
-        """Adds the `new` versions to the record, each given as a content type and a value. They supersede the versions in
-        `replaced`, or all versions if `replaced` is None.
-
-        Raises CollectionTooLarge, and changes nothing, if the record would exceed `bytes_max`. A `bytes_max` of 0 means no
-        limit.
+        """Writes new versions, each a content type and a value, in place of `replaced`, or of all versions if that is None.
+        Raises CollectionTooLarge, and changes nothing, if the record would exceed a nonzero `bytes_max`.
         """
         record = self.dots.replace(self.whole(), new, replaced, self.stamp or self.clock.issue(), origin)
         if bytes_max and (size := records.size_of(record)) > bytes_max:
@@ -167,21 +153,14 @@ class WorkingCopy(Struct, eq=False):
         self._record = record
 
     def contribute(self, amount: bytes, replaced: Collection[Sibling], origin: int) -> None:
-        """Writes this node's share of a replicated counter, as a version that supersedes the versions `replaced` (V9).
-        `amount` is the encoded total of this node's increments. `origin` is the timestamp at which the counter began at zero,
-        or 0 if it began at a value that was set.
-        """
+        """Writes this node's contribution to a counter (V9), the tagged total `amount`, in place of the versions `replaced`."""
         self._record = self.dots.replace_one(
             self._record, CONTRIBUTION, amount, replaced, self.stamp or self.clock.issue(), origin
         )
 
     def origin(self, actor: bytes, base: Sibling | None, counted: Sequence[Sibling]) -> int:
-        """Returns the *origin* to store with the next increment of a replicated counter: the timestamp at which the counter
-        began at zero (V9). Returns 0 if the counter began at a value that was set, the version `base`.
-
-        `counted` has one version for each writer, with that writer's total and origin. `actor` is the id of the writer that
-        increments now. If that writer has a version, it keeps its origin. Otherwise it takes the latest origin in `counted`,
-        or a new timestamp if `counted` is empty.
+        """Returns the origin of the next contribution of `actor`: the stamp at which its counter began at zero (V9), or 0 if the
+        counter has a value as its `base`. `counted` has the present contributions.
         """
         if base is not None and not base.tombstone:
             return 0
@@ -204,7 +183,7 @@ class WorkingCopy(Struct, eq=False):
                 if not has_expired(each.expiry_ms, self.wall_ms) or is_overruled(each, replaced)
             ]
             if len(ahead) < len(replaced) and (shown := self.visible()) is not None and not reading.is_plain(shown):
-                replaced = ahead  # without a register that has passed, its members would be back
+                replaced = ahead  # without an expiry that has passed, its members would be back
         origin = 0
         if record and record[FORM_AT] != PLAIN:
             origin = expiries.collection_origin(record, self.wall_ms)

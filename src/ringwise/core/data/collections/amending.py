@@ -29,10 +29,7 @@ from ringwise.core.data.merging.versions import max_stamp
 
 
 class Amendment(Struct, array_like=True, frozen=True):
-    """Is one portion of the rows that have to change in a staged copy, because the source collection has changed.
-
-    A staged copy is a large copy that the owners of the target key keep aside, until a step stores it under that key.
-    """
+    """One portion of the rows that have to change in a staged copy."""
 
     rows: dict[bytes, Row]  # by their keys. An empty one is removed
     last_counter: int = 0  # of the new actor, in the last amendment of a body
@@ -43,11 +40,9 @@ class Amendment(Struct, array_like=True, frozen=True):
 
 
 def can_amend(earlier: Source, source: Source) -> bool:
-    """Returns whether a copy of the collection state `earlier` can be updated to the later state `source` by sending only the
-    members that differ.
+    """Returns whether a copy of `earlier` can be brought to the state `source` by sending only the members that differ.
 
-    Equal members must mean the same in both states. So the states need the same type, and the same `cut`, which is the
-    timestamp before which increments do not count. The collection must also not have been replaced entirely in between.
+    Equal members must mean the same in both. So they need the same type and cut, and the collection must not have been replaced.
     """
     state = as_indexed(source.record)
     is_continued = state is not None and state.totals.oldest_stamp <= max_stamp(earlier.record)
@@ -57,11 +52,8 @@ def can_amend(earlier: Source, source: Source) -> bool:
 def amend(
     earlier: Source, vector: Mapping[bytes, int], source: Source, actor: bytes, stamp: int
 ) -> Generator[Amendment, object]:
-    """Yields, in portions, the changes that turn a copy of `earlier` into a copy of `source`, a later state of the same
-    collection.
-
-    `vector` is the version vector of the earlier copy. The new versions get `actor` as their writer, and the timestamp
-    `stamp`. Raises PageUnreadable if a page cannot be read.
+    """Yields the amendments that turn a copy of `earlier`, whose version vector is `vector`, into a copy of `source`. The new
+    versions get `actor` and `stamp`. Raises PageUnreadable.
     """
     tree = source.rows
     summaries = source.summary_keys()
@@ -86,11 +78,7 @@ def amend(
 
 
 def amended(body: Growing, actor: bytes, amendment: Amendment) -> Growing:
-    """Returns `body` with the changed members of `amendment` applied. `body` is a copy of a large collection that an owner
-    has received, but has not yet stored under its key. `actor` is the writer of the new versions.
-
-    Raises PageUnreadable if a page cannot be read.
-    """
+    """Returns a staged body after an amendment whose new versions `actor` has written. Raises PageUnreadable."""
     rows, removed, derived = body.trees
     new = {key[rows.hash_bytes :]: row for key, row in amendment.rows.items()}
     rows, old = rows.with_rows(new)

@@ -19,11 +19,7 @@ from ringwise.core.data.collections.rows import Row, Rows
 
 
 def bodies_of(state: IndexedCollection) -> Sequence[IndexedCollection]:
-    """Splits a collection by the types of its members, and returns one collection for each type. A key can have several types
-    after concurrent writes.
-
-    The results have no causal context. They also lack the versions that belong to no member, such as the key's expiry.
-    """
+    """Returns one body for each type of the collection's members."""
     if state.bodies or not state.rows.size:
         return state.bodies
     totals = state.totals.after((), state.others)
@@ -31,9 +27,7 @@ def bodies_of(state: IndexedCollection) -> Sequence[IndexedCollection]:
 
 
 def with_types(state: IndexedCollection, roles: Container[str]) -> bytes:
-    """Returns the collection's record with only the members whose content types are in `roles`. The causal context stays the
-    same, so the other members count as removed. This reads no page.
-    """
+    """Returns the collection with only the members of the types `roles`. The others count as removed. This reads no page."""
     if all(role in roles for role in state.by_type):
         return state
     if kept := [body for body in state.bodies if body.content_type in roles]:
@@ -50,10 +44,7 @@ def rows_of(state: IndexedCollection, role: str) -> Rows:
 
 
 def differing_rows(one: IndexedCollection, other: IndexedCollection) -> Iterator[tuple[Row, Row]]:
-    """Yields, for each member in which two collections differ, its versions in `one` and its versions in `other`.
-
-    It reads no page that both collections share.
-    """
+    """Yields both rows of each member in which two collections differ. It reads no page that they share."""
     for role in other.by_type | one.by_type:
         mine = rows_of(one, role)
         theirs = rows_of(other, role)

@@ -46,10 +46,7 @@ Batch: TypeAlias = list[NewVersion]  # It has all versions of its rows, and thos
 
 
 class Source(ABC):
-    """Is one state of a collection that is being copied to another key.
-
-    A *row* has the versions of one member. The rows keep their keys in the copy's tree, so nothing has to be sorted.
-    """
+    """One state of a collection that is being copied to another key. Its rows keep their keys, so nothing has to be sorted."""
 
     flags = 0  # of each new version
     derived: Tree | None = None  # the source's derived tree, if the copy can take it unchanged
@@ -62,22 +59,14 @@ class Source(ABC):
     @property
     @abstractmethod
     def rows(self) -> Tree:
-        """Returns the tree of the source's rows. It leaves out the versions that were removed when the whole key was deleted
-        or expired. Only a worker thread may call it.
-        """
+        """Returns the rows that no deletion or expiry of the key has ended. Only a worker may call it."""
 
     @abstractmethod
     def rewritten(self, keys: list[bytes], values: list[bytes], seen: list[Dot]) -> Batch:
-        """Returns the new versions that copy some rows of the source. `keys` and `values` are these rows as the tree stores
-        them.
-
-        `seen` is a version vector that covers all members of the copy.
-        """
+        """Returns the new versions that copy some encoded rows. The vector `seen` covers all members of the copy."""
 
     def summary_keys(self) -> Collection[bytes]:
-        """Returns the keys of the rows whose copies depend on other rows of the source. When a copy is updated to a later
-        source, these rows are rewritten even if they have not changed.
-        """
+        """Returns the keys of the rows whose copies depend on other rows. An amendment always rewrites them."""
         return ()
 
     def ending(self) -> Batch:
@@ -92,7 +81,7 @@ class Source(ABC):
 
 
 class Content(NamedTuple):
-    """Describes the members of a new collection that `build` is to make."""
+    """The members of a new collection that `build` is to make."""
 
     role: str
     # The function gets the actor. Each batch takes a few milliseconds, and may be empty.
@@ -108,7 +97,7 @@ class LeafShape(NamedTuple):
 
 
 class CollectionChunk(Struct, array_like=True, frozen=True):
-    """Carries the next entries of one B+tree to an owner, while a large collection is being copied. It may have no entries."""
+    """Carries the next entries of one tree to an owner. It may have no entries."""
 
     tree: int = ROWS
     keys: list[bytes] = []
@@ -126,9 +115,7 @@ class CollectionChunk(Struct, array_like=True, frozen=True):
         return self.totals is not None
 
     def leaves(self) -> list[Leaf]:
-        """Returns the chunk's entries as new leaves of a B+tree. If the sender has included the sizes of its own leaves
-        (`shapes`), the new leaves get the same sizes.
-        """
+        """Returns the entries as new leaves, which have the sizes of the sender's if the chunk has `shapes`."""
         if not self.shapes:
             return divided(leaf_of(self.keys, self.values))
         leaves = []
@@ -144,14 +131,10 @@ Building: TypeAlias = Generator[CollectionChunk | Tree, Any]  # for a tree, it e
 
 
 def build(content: Content, actor: bytes, stamp: int, bytes_max: int) -> Building:
-    """Builds the B+trees of a new collection, and yields their entries in chunks. Each chunk takes a few milliseconds of
-    work.
+    """Yields the trees of a new collection in chunks, each a few milliseconds of work. All versions get `actor` and `stamp`.
 
-    All versions get `actor` as their writer, and the timestamp `stamp`. While it sorts, the generator may also yield a `Tree`
-    of sorted entries. The caller then writes that tree to the disk, and sends back an equal tree that refers to the written
-    pages.
-
-    Raises CollectionTooLarge beyond `bytes_max`, and PageUnreadable if a page of a copied collection cannot be read.
+    While it sorts, it may also yield a `Tree`. The caller writes that to the disk, and sends back the staged tree. Raises
+    CollectionTooLarge beyond `bytes_max`, and PageUnreadable.
     """
     role = content.role
     totals = Totals()
@@ -182,10 +165,7 @@ def build(content: Content, actor: bytes, stamp: int, bytes_max: int) -> Buildin
 
 
 def new_rows(batch: Batch, actor: bytes, first: int, stamp: int, flags: int) -> dict[bytes, Row]:
-    """Makes a version from each (key, content type, value) in `batch`, and returns the versions grouped by those keys.
-
-    Each version gets the writer `actor` and the timestamp `stamp`. The counters of the versions ascend from `first`.
-    """
+    """Makes the versions of a batch, with counters that ascend from `first`, and returns them by the keys of their rows."""
     keys, content_types, values = (list(map(itemgetter(at), batch)) for at in range(3))
     heads = repeat(actor), count(first), repeat(stamp), repeat(0), repeat(flags)
     versions = list(map(Sibling, *heads, content_types, repeat(False), values))
@@ -234,9 +214,7 @@ def rows_class(role: str) -> type[Rows]:
 
 
 def _totals_of(rows: Iterable[Row], stamp: int) -> Totals:
-    """Returns the checksum, the size and the count of all versions in `rows`. The versions must all have the timestamp
-    `stamp`, and must not be increments.
-    """
+    """Returns the totals of rows whose versions all have this stamp, and are no contributions."""
     codes = list(map(pack, chain.from_iterable(rows)))
     checksum = reduce(xor, map(xxh3_64_intdigest, codes), 0)
     return Totals(checksum, sum(map(len, codes)), stamp, stamp, count=len(codes)) if codes else Totals()
@@ -252,9 +230,7 @@ def _chunks(tree: int, entries: Iterable[Entry]) -> Building:
 
 
 class _Sorter:
-    """Sorts more entries than fit into memory. It has each sorted portion written to the disk as a tree, and merges these
-    trees at the end.
-    """
+    """An external merge sort, which has each sorted run written to the disk as a tree."""
 
     def __init__(self) -> None:
         self._runs: list[Tree] = []
@@ -282,9 +258,7 @@ class _Sorter:
 
 
 class Growing(NamedTuple):
-    """Is a copy of a large collection that an owner is still receiving. It has the B+trees of the chunks that have arrived so
-    far.
-    """
+    """A body that an owner is still receiving, with the trees of the chunks that have arrived so far."""
 
     role: str
     trees: Sequence[Any]  # all three of a collection
@@ -298,11 +272,7 @@ class Growing(NamedTuple):
         return Growing(role, trees, Totals(), {})
 
     def with_chunk(self, actor: bytes, chunk: CollectionChunk) -> Growing:
-        """Returns the copy with the entries of a chunk appended to one of its trees.
-
-        The last chunk also sets the copy's checksum, size and count, and its version vector. `actor` is the writer of all
-        copied versions. Raises PageUnreadable if a page of the copy cannot be read.
-        """
+        """Returns the body with a chunk appended. The last chunk also sets its totals and its vector. Raises PageUnreadable."""
         trees = list(self.trees)
         if leaves := chunk.leaves():
             trees[chunk.tree] = trees[chunk.tree].extended(leaves)
@@ -320,10 +290,8 @@ class Growing(NamedTuple):
 
 
 def placed(body: IndexedCollection, others: Sequence[Sibling], progress: Progress) -> IndexedCollection:
-    """Returns the record to store under the target key when a large collection is copied. This reads no page.
-
-    `body` has the copied members, which the owners have received beforehand. `others` are the versions that belong to no
-    member, such as an expiry. `progress` is the causal context of the new record.
+    """Returns the record to store under the target key of a copy: the body, with the context `progress` and the versions
+    `others`, which belong to no member. This reads no page.
     """
     totals = body.totals.after(others, ())
     state = indexed.following(body, body.rows, tuple(others), totals, progress, Revisions(), body.removed, body.derived)

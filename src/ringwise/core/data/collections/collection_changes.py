@@ -73,7 +73,7 @@ Join: TypeAlias = Callable[[Record, Record], Record]  # `versions.merge_states`,
 
 
 class Covered(Context, frozen=True):
-    """Is the context of a write that replaces exactly some versions, and not the earlier versions of their actors."""
+    """The context of a write that replaces exactly some versions, and not the earlier versions of their actors."""
 
     names: tuple[bytes, ...] = ()  # the members that they belong to
 
@@ -82,7 +82,6 @@ _NOTHING_COVERED = Covered()
 
 
 def covering(versions: Collection[Sibling]) -> Covered:
-    """Returns the causal context for a write that replaces exactly these versions, and no earlier ones."""
     if not versions:
         return _NOTHING_COVERED
     delta = delta_of([], versions)
@@ -90,9 +89,7 @@ def covering(versions: Collection[Sibling]) -> Covered:
 
 
 def delta_of(new: list[Sibling], replaced: Collection[Sibling]) -> Delta:
-    """Returns the `Delta` that describes a write to a collection. The write adds the versions `new`, and removes the versions
-    `replaced`. `new` must be sorted by actor and counter.
-    """
+    """Returns the delta that adds the versions `new`, which must be sorted by dot, and removes the versions `replaced`."""
     # hot path
     names = []
     covered = []
@@ -106,18 +103,13 @@ def delta_of(new: list[Sibling], replaced: Collection[Sibling]) -> Delta:
 
 
 def after_write(state: IndexedCollection, new: Sequence[Sibling], covered: Covered, generic: Join) -> bytes:
-    """Returns the collection after a write that adds the versions `new`, and removes the versions that `covered` names. `new`
-    must be sorted by actor and counter.
-    """
+    """Returns the collection with the versions `new`, which must be sorted by dot, in place of those that `covered` names."""
     return after_delta(state, Delta(list(covered.names), covered.cloud, list(new)), generic)
 
 
 def after_delta(state: IndexedCollection, delta: Delta, generic: Join, encoded_delta: bytes = b"") -> bytes:
-    """Applies `delta`, the versions that a write adds and removes, to a large collection, and returns the new record.
-    `encoded_delta` is the delta's bytes, if the caller has them.
-
-    If the change cannot be made member by member, the whole collection is decoded, and the function `generic` merges the
-    delta into it.
+    """Returns a large collection after a delta, whose bytes the caller may pass. If the change cannot be made member by member,
+    the whole collection is decoded for `generic`.
     """
     encoded_delta = encoded_delta or deltas.encode_delta(delta)
     try:
@@ -130,17 +122,10 @@ def after_delta(state: IndexedCollection, delta: Delta, generic: Join, encoded_d
 
 
 def after_own_delta(state: IndexedCollection, base: bytes, record: bytes) -> IndexedCollection | None:
-    """Applies a peer's write to a large collection by a fast path, and returns the new state.
+    """Applies a delta that a peer has made from exactly `state`. `base` and `record` come from `collection_sync.as_sent`.
 
-    `record` must be a *delta*, the versions that the write adds and removes. `base` must say that the peer has made this
-    delta from exactly `state`. `collection_sync.as_sent` makes both arguments.
-
-    Returns None if the caller has to use the general merge. That is so in these cases:
-
-    * `record` is no such delta, or is long or damaged.
-    * `state` lacks earlier changes.
-    * `with_delta` cannot apply the delta.
-    * The result has a plain value, a tombstone or a second type, any of which could hide a write (V5).
+    Returns None if the caller has to merge: `record` is no such delta or is long or damaged, `state` lacks earlier changes,
+    `with_delta` gives up, or the result has a value, a tombstone or a second type that could hide a write (V5).
     """
     # hot path
     if base != state[CHECKSUM] + b"\1" or record[_FORM] != _DELTA_FORM or len(record) > deltas.LONG_BYTES:
@@ -155,9 +140,7 @@ def after_own_delta(state: IndexedCollection, base: bytes, record: bytes) -> Ind
 
 
 def merge_delta(record: bytes, encoded_delta: bytes, generic: Join) -> bytes:
-    """Merges an encoded *delta*, the versions that a write adds and removes, into any record, and returns the result. If the
-    record is itself a delta, the result is one combined delta.
-    """
+    """Merges an encoded delta into any record. If the record is itself a delta, the result is one combined delta."""
     delta = deltas.decode_delta(encoded_delta)
     if deltas.is_delta(record):
         return deltas.combine([deltas.decode_delta(record), delta])
@@ -170,11 +153,8 @@ def merge_delta(record: bytes, encoded_delta: bytes, generic: Join) -> bytes:
 
 
 def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
-    """Applies `delta`, the versions that a write adds and removes, to a large collection, and returns the new state. It
-    touches only the members that the delta names.
-
-    Returns None if the caller has to merge whole states instead. That is so if the collection has no members before or after
-    the change, or if the result is too small and too mixed to be worth an index (`is_too_mixed`).
+    """Returns the state after a delta, or None if the caller has to merge whole states. That is so if the collection has no
+    members before or after the change, or if the result `is_too_mixed`.
     """
     # hot path
     if len(delta.siblings) <= FEW and (after := _after_few(state, delta, encoded_delta)) is not None:
@@ -226,11 +206,8 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
 def _bodies_after(
     state: IndexedCollection, names: Sequence[bytes], added: Sequence[Sibling], covered: Set[Dot]
 ) -> list[IndexedCollection]:
-    """Applies a write to a key that has members of several types. Returns one collection for each type that still has
-    members.
-
-    The write adds the versions `added`. From the members `names`, it removes the versions whose ids are in `covered`. The
-    types of those members are not known, so the names are looked up in each type.
+    """Applies a write to a key with several types, and returns the bodies that still have members. The types of the members
+    `names`, which lose the versions `covered`, are not known. So each body is searched for them.
     """
     bodies = {body.content_type: body for body in bodies_of(state)}
     after = []
@@ -252,12 +229,10 @@ def _bodies_after(
 
 
 def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
-    """Applies a small `delta`, the versions that a write adds and removes, to a large collection, and returns the new state.
-    This is the fast path of `with_delta`, for what most commands write.
+    """Does as `with_delta` for what most commands write, but faster. Returns None if the delta or the state does not fit.
 
-    Each new version must belong to one member, and must have the next counter of its writer. Each removed version must be
-    present in the state, and belong to one of the same members. Returns None if the delta or the state does not fit this fast
-    path.
+    Each new version must belong to one member, and have the next counter of its actor. Each removed version must be present, and
+    belong to one of the same members.
     """
     # hot path
     covered = delta.covered
@@ -336,11 +311,9 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
 
 
 def _next_in_order(before: Progress, delta: Delta) -> _News | None:
-    """Returns the effects of `delta`, a write to a collection, on a state with the causal context `before`. The result has
-    the new context, the ids of the delta's changes, the versions to add, and the ids of the versions to remove.
+    """Returns what a delta means for a state with the progress `before`, or None if the delta is out of order.
 
-    Returns None unless the delta arrives in order, as most do. That means that each change has the next counter of its
-    writer, and replaces only versions that the state has seen.
+    It is in order if each change has the next counter of its actor, and replaces only versions that the state has seen.
     """
     # hot path
     if before.cloud or before.missing or delta.repeated or not delta.siblings:
@@ -361,11 +334,7 @@ def _next_in_order(before: Progress, delta: Delta) -> _News | None:
 
 
 def _in_any_order(state: IndexedCollection, delta: Delta) -> _News:
-    """Returns the effects of `delta`, a write to a collection, even if it arrives twice or out of order.
-
-    The result has the new causal context, the ids of the delta's changes, the versions to add, and the ids of the versions to
-    remove.
-    """
+    """Returns what a delta means for the state, even if it arrives twice or out of order."""
     before = state.progress
     dots = DotSet(state.progress)
     changes = delta.changes()
@@ -376,11 +345,9 @@ def _in_any_order(state: IndexedCollection, delta: Delta) -> _News:
 
 
 def _collides(state: IndexedCollection, version: Sibling) -> bool:
-    """Returns whether the collection has a different version with the same id (actor and counter) as `version`. The caller
-    then keeps both versions.
+    """Returns whether the collection has another version with the same dot. The caller then keeps both.
 
-    A collision also increments the alarm `dot_collision`, unless the actor is a client's session. Two nodes may rightly write
-    the same id when a session retries an increment.
+    That counts as the alarm `dot_collision`, unless the actor is a session, whose retried increment two nodes may rightly write.
     """
     mine = state.versions_beside(version)
     if version in mine or version.dot not in dots_in(mine):
@@ -394,11 +361,7 @@ def _names_in(versions: Iterable[Sibling]) -> list[bytes]:
 
 
 def _joined(mine: Row, new: Sequence[Sibling], covered: Container[Dot], removed: list[Sibling]) -> Row:
-    """Returns the sorted versions of one member after a change. These are the versions `new`, and the old versions `mine`
-    whose ids are not in `covered`.
-
-    The other old versions are appended to `removed`.
-    """
+    """Returns a member's sorted versions after a change, and appends those of `mine` that are `covered` to `removed`."""
     # hot path
     left = [*new]
     for each in mine:
@@ -414,11 +377,8 @@ def _joined(mine: Row, new: Sequence[Sibling], covered: Container[Dot], removed:
 def _rows_after(
     state: IndexedCollection, names: Iterable[bytes], new: Iterable[Sibling], covered: Set[Dot], removed: list[Sibling]
 ) -> tuple[Rows, _Changed]:
-    """Applies a write to the B+tree of a collection's members. The write adds the versions `new`. From the members `names`,
-    it removes the versions whose ids are in `covered`, and appends those versions to `removed`.
-
-    Returns the new tree, and the changed members that the collection's secondary indexes may need. Each such member comes
-    with its versions before and after the write.
+    """Adds the versions `new`, and moves those that are `covered` from the members `names` to `removed`. Returns the new rows,
+    and the changed members that the other trees may need.
     """
     # hot path
     by_name: dict[bytes, Row] = dict.fromkeys(names, ())
@@ -443,9 +403,7 @@ def _rows_after(
 
 
 def _removed_after(state: IndexedCollection, changed: _Changed) -> Tree:
-    """Returns the collection's index of removed fields, updated for the `changed` members. `changed` has the name of each
-    member, with its versions before and after a write.
-    """
+    """Returns the collection's tree of removed fields, updated for the `changed` members."""
     # hot path
     removed = state.removed
     stamps: dict[bytes, bytes | None] = {}
@@ -457,10 +415,8 @@ def _removed_after(state: IndexedCollection, changed: _Changed) -> Tree:
 
 
 def _derived_after(state: IndexedCollection, changed: _Changed, totals: Totals) -> Tree | None:
-    """Returns the collection's secondary index, updated for the `changed` members, or None if the collection needs no such
-    index. The index orders the members by score, by expiry, or by the consumer of a stream.
-
-    It also updates the earliest and the latest expiry in `totals`, which are the statistics of the new state.
+    """Returns the derived tree, updated for the `changed` members, or None if the collection needs none. It also updates the
+    first and the last expiry in `totals`, which belong to the new state.
     """
     # hot path
     index = state.derived
@@ -491,11 +447,8 @@ def _derived_after(state: IndexedCollection, changed: _Changed, totals: Totals) 
 
 
 def _missing_changes(before: Progress, delta: Delta, changes: Collection[Dot]) -> frozenset[Dot]:
-    """Returns the ids of the changes that a collection has heard of, but whose effects it lacks, after it has merged the
-    write `delta`. `before` is the collection's causal context before the merge.
-
-    A change becomes missing if the delta mentions its id for the first time, but does not carry its effects. `changes` are
-    the ids of the changes that the delta carries completely, so these are no longer missing.
+    """Returns the missing changes of a state after a delta that carries `changes` completely. A change becomes missing if the
+    delta mentions its dot for the first time, but lacks its effects.
     """
     incomplete = [dot for dot in (*delta.covered, *delta.repeated) if not before.has_seen(dot)]
     if not incomplete and not before.missing:

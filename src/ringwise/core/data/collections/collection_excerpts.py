@@ -31,10 +31,10 @@ SEARCHED_MAX = 32  # fields: about a page
 
 
 def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
-    """Returns an encoded part of the collection, which has its causal context and the versions of only the members `names`.
+    """Encodes the collection's context, and the versions of the members `names`.
 
-    One existing member is added if the collection has none of `names`, or has fields that were removed or can expire. From
-    that member, the reader learns that the key exists, and which type it has.
+    If it has none of them, or has absent or expiring fields, one existing member is added, which shows the reader the key's
+    type.
     """
     versions = state.versions_of(names)
     asked = names
@@ -49,11 +49,8 @@ def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
 
 
 def shows_type(state: IndexedCollection) -> bool:
-    """Returns whether a few members of the collection are enough to show a reader the key's type, for as long as the key
-    exists.
-
-    They are not enough if the key has values of several types, or if a short search finds no field that expires last or
-    never.
+    """Returns whether an excerpt shows a reader the key's type for as long as the key exists. It does not if the key has several
+    types, or if a short search finds no field that expires last or never.
     """
     if state.bodies or not all(map(_is_of_any_type, state.others)):
         return False  # the newest member decides which type is shown
@@ -70,9 +67,7 @@ def _has_absent_fields(state: IndexedCollection) -> bool:
 
 
 def _lasting_field(state: IndexedCollection) -> bytes | None:
-    """Returns the name of a field of the collection that never expires, or that expires last. Returns None if a short search
-    finds none.
-    """
+    """Returns the name of a field that never expires, or that expires last. Returns None if a short search finds none."""
     if state.expiries is not None and state.has_only_expiring_fields:
         return next(state.expiries.names_from(state.expiries.size - 1))
     for name, row in islice(state.rows.items(), SEARCHED_MAX):
@@ -90,12 +85,10 @@ def is_excerpt(record: bytes) -> bool:
 
 
 def with_confirmation(record: bytes, names: Collection[bytes]) -> bytes:
-    """Returns the record to replicate for a write that has changed nothing, because the members `names` already had the
-    wanted values.
+    """Returns the record to replicate for a write that has found its members `names` as it wanted them.
 
-    The result carries a *confirmation* for the other owners: the versions of these members, or proof that the members are
-    absent. The client's reply relies on that state, so the state has to reach W owners. The confirmation is only sent, and
-    not stored. A record that is not a large collection is returned unchanged.
+    The client's reply relies on that state, so it has to reach W owners. A large collection therefore gets a *confirmation*,
+    which is only sent: the versions of these members, or proof of their absence. Any other record is returned unchanged.
     """
     state = as_indexed(record)
     if state is None or not names:
@@ -108,11 +101,8 @@ def with_confirmation(record: bytes, names: Collection[bytes]) -> bytes:
 
 
 def lacks_only_sums(record: bytes, excerpt: bytes) -> bool:
-    """Returns whether the large collection `record` differs only in increments from `excerpt`, which has another owner's
-    versions of some members. Returns False if `record` is not a large collection.
-
-    Such a difference can be merged without fetching earlier changes, because each writer's last increment stores the total of
-    all that writer's increments.
+    """Returns whether `record` is a large collection that differs from another owner's `excerpt` only in contributions. These
+    merge without the earlier changes, because each has the total of its actor.
     """
     theirs = records.unpack_excerpt(excerpt)
     indexed = as_indexed(record)
@@ -123,11 +113,7 @@ def lacks_only_sums(record: bytes, excerpt: bytes) -> bool:
 
 
 def merge_excerpt(record: bytes, excerpt: bytes, generic: Join) -> bytes:
-    """Merges `excerpt`, which has another owner's versions of only some members of a collection, into `record`, and returns
-    the result.
-
-    If `record` is not a large collection, the result is an excerpt too, because nothing is known of the other members.
-    """
+    """Merges another owner's excerpt into `record`. If that is no large collection, the result is an excerpt, too."""
     indexed = as_indexed(record)
     if indexed is not None:
         delta = delta_from_excerpt(record, excerpt)
@@ -138,11 +124,8 @@ def merge_excerpt(record: bytes, excerpt: bytes, generic: Join) -> bytes:
 
 
 def delta_from_excerpt(record: bytes, excerpt: bytes) -> bytes:
-    """Returns an encoded *delta*, a list of versions to add and to remove, that brings `record` up to date with `excerpt`.
-    The excerpt has another owner's versions of some members.
-
-    Returns b"" if the record lacks nothing. If the record is not a large collection, the delta has all versions of the
-    excerpt.
+    """Returns the delta that brings `record` up to date with another owner's excerpt, or b"" if it lacks nothing. If the record
+    is no large collection, the delta has all versions of the excerpt.
     """
     theirs = records.unpack_excerpt(excerpt)
     indexed = as_indexed(record)

@@ -43,12 +43,7 @@ MISSING_MAX = 10_000  # changes that the context of one client adds
 
 
 def merge(a: bytes, b: bytes, generic: Join) -> bytes:
-    """Merges two records, and returns the result. At least one of them is a collection, a *delta* (the changes of a write to
-    a collection), or an *excerpt* (some members of a collection).
-
-    `generic` is the function that merges two decoded states. Where possible, `generic` gets only the members that differ.
-    Raises RecordDamaged if a record is damaged.
-    """
+    """Merges two records. `generic` joins decoded states, and mostly gets only the members that differ. Raises RecordDamaged."""
     if type(a) is IndexedCollection and deltas.is_delta(b):  # as each write comes to the other owners
         return after_delta(a, deltas.decode_delta(b), generic, b)
     # An excerpt comes second, also beside a delta. As a state, it would say that all other members were removed.
@@ -80,11 +75,7 @@ def merge(a: bytes, b: bytes, generic: Join) -> bytes:
 
 
 def _merge_by_steps(mine: IndexedCollection, theirs: IndexedCollection) -> bytes | None:
-    """Merges two states of a collection by replaying recent writes, and returns the result. Each state remembers its last few
-    writes.
-
-    Returns None if neither state remembers all the writes that the other state lacks.
-    """
+    """Merges two states by replaying recent revisions. Returns None if neither remembers all that the other lacks."""
     if (last := theirs.revisions.last) is not None and last.base == mine[:CHECKSUM_BYTES]:
         return theirs  # the usual case: one revision ahead
     if mine.progress == theirs.progress:
@@ -101,11 +92,7 @@ def _merge_by_steps(mine: IndexedCollection, theirs: IndexedCollection) -> bytes
 
 
 def _merge_by_pages(mine: IndexedCollection, theirs: IndexedCollection, generic: Join) -> bytes:
-    """Merges two large collections by comparing their B+trees, and merging only the members that differ.
-
-    Comparing trees does not pay if the collections share no type, or have very different sizes. They are then merged by
-    `_merge_by_sifting`, which looks for the members of one collection that the other's causal context covers.
-    """
+    """Merges two large collections by comparing their trees, unless they share no type or have very different sizes."""
     missing = mine.progress.missing_in_join(theirs.progress)
     small, large = sorted((mine, theirs), key=records.size_of)
     is_shared = share_a_type(mine, theirs)
@@ -125,11 +112,9 @@ def _merge_by_pages(mine: IndexedCollection, theirs: IndexedCollection, generic:
 
 
 def _merge_by_sifting(large: IndexedCollection, small: Record, missing: Collection[Dot], generic: Join) -> bytes:
-    """Merges a small state into a large collection, and returns the result.
+    """Merges a small state into a large collection. `missing` has the missing changes of the result.
 
-    The merge can remove only those members of `large` that the causal context of `small` covers. Usually these are very few,
-    or nearly all, as after a deletion. So the function decodes either the covered or the uncovered members, whichever are
-    fewer. `missing` has the ids of the changes that the result has heard of, but whose effects it lacks.
+    Only members that `small` has seen can go. These are usually very few or nearly all, so only the smaller side is decoded.
     """
     few, are_left = sift(large, Seen.by(small))
     if not are_left:
@@ -138,10 +123,8 @@ def _merge_by_sifting(large: IndexedCollection, small: Record, missing: Collecti
 
 
 def _remains(state: IndexedCollection, unseen: list[Sibling], theirs: Iterable[Sibling]) -> Record:
-    """Returns the collection `state` as a decoded record, with only the versions that can survive a merge with another state.
-
-    It keeps the versions `unseen`, which the other state has not seen. It also keeps those that are in `theirs`, the other
-    state's versions, and those that belong to no member.
+    """Returns `state` with only the versions that can survive a merge: those that the other state has not seen or still has
+    (`theirs`), and those that belong to no member.
     """
     return state.with_siblings(list({*unseen, *state.others, *filter(state.has_version, theirs)}))
 
@@ -149,9 +132,7 @@ def _remains(state: IndexedCollection, unseen: list[Sibling], theirs: Iterable[S
 def _merge_some(
     mine: IndexedCollection, some: list[Sibling], theirs: Record, missing: Collection[Dot], generic: Join
 ) -> bytes:
-    """Merges the record `theirs` into the large collection `mine`, and returns the result. `some` are the only versions of
-    `mine` that the merge can affect. All other versions stay as they are.
-    """
+    """Merges `theirs` into the large collection `mine`, of whose versions the merge can affect only `some`."""
     before = set(some)
     joined = generic(mine.with_siblings(some), theirs)
     head = StateHead(joined.vector, joined.cloud, sorted(missing), joined.world, joined.partial)
@@ -170,9 +151,7 @@ def _after_revisions(state: IndexedCollection, revisions: Iterable[Revision]) ->
 
 
 def after_write_with(state: IndexedCollection, new: list[Sibling], client: DotSet, generic: Join) -> bytes:
-    """Returns the collection after a client's write. The versions `new` replace all versions that `client`, the client's
-    causal context, covers (V1).
-    """
+    """Returns the collection with the versions `new` in place of all that the context `client` covers (V1)."""
     seen = Seen.by(client)
     dots = DotSet(state)
     few, are_left = sift(state, seen)
@@ -189,11 +168,8 @@ def after_write_with(state: IndexedCollection, new: list[Sibling], client: DotSe
 
 
 def missing_after(record: bytes, state: IndexedCollection | Record, client: DotSet) -> set[Dot]:
-    """Returns the ids of the changes that a record has heard of, but whose effects it lacks, after it has merged the causal
-    context `client`.
-
-    A client's context can name such changes, because the client may have read them at another node. `state` is `record` as an
-    `IndexedCollection` or a decoded `Record`.
+    """Returns the missing changes of a record after it has merged the context `client`, which may have been read at another
+    node. `state` is the decoded record.
     """
     if isinstance(state, Record):
         if not deltas.is_delta(record):

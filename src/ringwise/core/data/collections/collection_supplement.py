@@ -26,7 +26,7 @@ DELTA_VERSIONS_MAX = 20_000
 
 
 class StateHead(msgspec.Struct, array_like=True, frozen=True):
-    """Has the causal context of a collection's state, and its marks `world` and `partial`, but none of its versions."""
+    """All of a collection's state but its versions."""
 
     vector: list[Dot]
     cloud: list[Dot]
@@ -50,11 +50,7 @@ _siblings = msgspec.msgpack.Decoder(list[Sibling])
 
 
 def supplement(state: IndexedCollection, reader: Progress) -> bytes:
-    """Encodes what another node lacks of the collection `state`. `reader` says which writes that node has seen.
-
-    The result has the versions that the node has not seen. Of all other versions, it has only the ids. From these ids, the
-    node learns which of its own versions were removed.
-    """
+    """Encodes the supplement for a node with the progress `reader`."""
     alive: dict[bytes, list[int]] = {}
     new: list[Sibling] = []
     for each in state.versions():
@@ -67,11 +63,7 @@ def supplement(state: IndexedCollection, reader: Progress) -> bytes:
 
 
 def merge_supplement(record: bytes, supplement: bytes) -> bytes:
-    """Merges a supplement into this node's `record`, and returns the result. A *supplement* has the part of another owner's
-    collection that this node lacked when it asked.
-
-    The record may have gained writes since this node asked, but must not have lost any.
-    """
+    """Merges a supplement into this node's record, which may have gained writes since it asked, but must have lost none."""
     theirs = _decoder.decode(memoryview(supplement)[COUNT_AT:])
     head = theirs.head
     alive = {actor: set(counters) for actor, counters in theirs.alive.items()}
@@ -99,10 +91,8 @@ def merge_supplement(record: bytes, supplement: bytes) -> bytes:
 def with_versions(
     state: IndexedCollection | Record, added: list[Sibling], lost: set[Sibling], head: StateHead
 ) -> bytes:
-    """Returns the collection `state` with the versions `added`, without the versions `lost`, and with the causal context in
-    `head`.
-
-    The result has an empty history of recent changes, because the history of `state` does not lead to it.
+    """Returns the collection with the versions `added`, without those `lost`, and with the context in `head`. The result has no
+    revisions, because those of `state` do not lead to it.
     """
     changes = len(added) + len(lost)
     if isinstance(state, IndexedCollection) and changes <= max(DELTA_VERSIONS_MAX, state.count_rows() // 2):

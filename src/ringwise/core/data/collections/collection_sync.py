@@ -43,7 +43,7 @@ REVISIONS_SENT_MAX = 256  # of a collection on the disk: the reader may have to 
 
 
 class AboutAll(msgspec.Struct, array_like=True, frozen=True, tag=0):
-    """Asks an owner for all changes that a reading node lacks. The fields say which writes the reading node has."""
+    """Asks an owner for all changes that a reader with this progress lacks."""
 
     vector: list[Dot]
     cloud: list[Dot]
@@ -51,9 +51,7 @@ class AboutAll(msgspec.Struct, array_like=True, frozen=True, tag=0):
 
 
 class AboutNames(msgspec.Struct, array_like=True, frozen=True, tag=1):
-    """Asks an owner about some members of a collection. It has their names, and a digest of the asking node's versions of
-    these members.
-    """
+    """Asks an owner about some members of a collection. `digest` stands for the reader's versions of them."""
 
     names: list[bytes]
     content_type: str  # of its collection; empty if it has none
@@ -61,9 +59,7 @@ class AboutNames(msgspec.Struct, array_like=True, frozen=True, tag=1):
 
 
 class AboutPages(msgspec.Struct, array_like=True, frozen=True, tag=3):
-    """Asks an owner for a collection in its stored layout, as B+tree pages, so that neither node has to sort or index the
-    members. The asking node has no record of the key.
-    """
+    """Asks an owner for a collection as its pages, so that neither node has to sort it. The reader has no record of the key."""
 
 
 FOR_PAGES = UNKNOWN + records.pack(AboutPages())
@@ -71,10 +67,9 @@ _question_decoder = msgspec.msgpack.Decoder(AboutAll | AboutNames | AboutPages)
 
 
 def question(record: bytes, names: Collection[bytes] | None = None) -> bytes:
-    """Encodes the question with which a node asks other owners of a key what its own `record` lacks.
+    """Encodes the question about what this node's `record` lacks. With `names`, it may be limited to these members.
 
-    If `names` is given, the node needs only these members, and the question may be limited to them. The question begins with
-    the checksum of the record. If the node has no record, a question about names begins with UNKNOWN instead.
+    It begins with the checksum of the record. Without a record, a question about names begins with UNKNOWN.
     """
     checksum = record[:CHECKSUM_BYTES]
     if isinstance(record, IndexedCollection) and (
@@ -97,10 +92,8 @@ def question(record: bytes, names: Collection[bytes] | None = None) -> bytes:
 
 
 def _is_cold_and_small(state: IndexedCollection) -> bool:
-    """Returns whether the collection is small enough to be sent whole, and remembers no recent changes.
-
-    The copies of such a collection hardly ever differ, and an owner has little to send if they do. So a question about single
-    members would not be worth the cost of hashing them.
+    """Returns whether the collection can be sent whole, and has no revisions. Its copies then hardly ever differ, so hashing
+    single members would not pay.
     """
     return state.encoded_size <= SENT_WHOLE_MAX and not state.revisions.size
 
@@ -110,11 +103,8 @@ def _digest(versions: Iterable[Sibling]) -> bytes:
 
 
 def answer(record: bytes, question: bytes) -> bytes | None:
-    """Returns what an owner with this record replies to a reading node's `question`, or None if that node lacks nothing.
-
-    The reply is one of these: the whole record, only the changes that the node lacks, or only the members that it has asked
-    about. If the reply would be too large, it is a *stub*, a stand-in without members. The node then fetches the members
-    separately.
+    """Returns an owner's reply to a question, or None if the reader lacks nothing. The reply is the whole record, the changes
+    that the reader lacks, an excerpt, or a stub.
     """
     if record[CHECKSUM] == question[CHECKSUM]:
         return None
@@ -144,10 +134,7 @@ def _with_all_pages(state: IndexedCollection) -> bytes:
 
 
 def progress_in(question: bytes) -> Progress:
-    """Returns which writes a reading node has, according to its encoded `question`.
-
-    Only a question about all members (`AboutAll`) has that information. For any other question, the result has no writes.
-    """
+    """Returns the reader's progress in a question about all members, and an empty progress for any other question."""
     if len(question) > CHECKSUM_BYTES:
         content = _question_decoder.decode(memoryview(question)[CHECKSUM_BYTES:])
         if isinstance(content, AboutAll):
@@ -156,11 +143,8 @@ def progress_in(question: bytes) -> Progress:
 
 
 def _changes_for(state: IndexedCollection, reader: Progress) -> bytes | None:
-    """Encodes the changes of the collection `state` that another node lacks, or returns None if it lacks nothing. `reader`
-    says which writes that node has.
-
-    If `state` does not remember these changes, or they are too many, the result is the whole record or a *stub*, a stand-in
-    without members.
+    """Encodes the changes that a node with the progress `reader` lacks, or returns None if it lacks nothing. If `state` does not
+    remember them, or they are too many, the result is the whole record or a stub.
     """
     revisions: Sequence[Revision] | None = state.revisions.missed_by(reader)
     if revisions is None and reader.includes(state.progress):
@@ -173,21 +157,15 @@ def _changes_for(state: IndexedCollection, reader: Progress) -> bytes | None:
 
 
 def _contradicts(state: IndexedCollection, reader: Progress) -> bool:
-    """Returns whether another node has exactly the same writes as `state`, although its checksum differs. `reader` says which
-    writes that node has.
+    """Returns whether a reader that has all writes of `state` has exactly these, although its checksum differs.
 
-    The caller has already found that the checksums differ, and that the node has all writes of `state`. Equal writes give
-    different checksums only if one node has garbage-collected removed members (V8). A repair then merges the complete states.
+    That happens only if one node has collected removed members (V8). A repair then merges the complete states.
     """
     return state.progress.includes(reader) and not reader.missing and not state.progress.missing
 
 
 def encoded_or_stub(record: bytes) -> bytes:
-    """Returns the record as it is sent to a peer whose own copy is unknown.
-
-    A collection that is too large to send whole, or is unreadable, goes as a stub: its checksum and context without any
-    members. The peer then fetches what it lacks.
-    """
+    """Returns the record as it is sent to a peer whose copy is unknown. A large or unreadable collection goes as a stub."""
     if not isinstance(record, IndexedCollection):
         return record
     if record.encoded_size <= SENT_WHOLE_MAX:
@@ -197,9 +175,7 @@ def encoded_or_stub(record: bytes) -> bytes:
 
 
 class _Stub(msgspec.Struct, array_like=True, frozen=True, omit_defaults=True):
-    """Is a *stub*: a short stand-in that a node sends instead of a large collection. It says which writes the collection has,
-    but has no members. The id of the last write and a short text serve for display (`summary`).
-    """
+    """Stands in for a large collection, with its progress but no members. `last` and `text` serve for display (`summary`)."""
 
     vector: list[Dot]
     cloud: list[Dot]
@@ -214,10 +190,6 @@ _stub_decoder = msgspec.msgpack.Decoder(_Stub)
 
 
 def stub(state: IndexedCollection) -> bytes:
-    """Encodes a *stub*: a short stand-in that a node sends instead of the large collection `state`.
-
-    The stub has the collection's checksum, and says which writes the collection has. It has no members.
-    """
     try:
         last, text = _for_people(state)
     except PageUnreadable:
@@ -228,11 +200,7 @@ def stub(state: IndexedCollection) -> bytes:
 
 
 def placement_in(stub: bytes) -> tuple[Sequence[Sibling], Progress]:
-    """Returns the two parts that an owner needs to store the large result of a command such as `COPY` or `SUNIONSTORE` (V11).
-
-    The owner has already received the members of that result. `stub` is the short message that completes the command. The
-    first part is the versions that belong to no member, such as an expiry. The second part is the causal context.
-    """
+    """Returns what an owner needs to place a staged copy (V11): the versions that belong to no member, and the progress."""
     content = _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :])
     return content.others, Progress.of(content, content.missing)
 
@@ -245,22 +213,17 @@ def head_of_change(change: bytes) -> bytes:
 
 
 def head_in(stub: bytes) -> bytes:
-    """Returns a record without members that has the causal context and the greatest timestamp of a peer's large collection.
-
-    `stub` is the short stand-in that the peer has sent instead of that collection.
-    """
+    """Returns a record without members that has the context and the greatest stamp of the stub's collection."""
     content = _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :])
     tombstone = Sibling(*content.last, content.stamp, 0, 0, MEMBER_TOMBSTONE, False, b"")
     return records.encode(records.Record(content.vector, content.cloud, [tombstone]))
 
 
 def goes_as_stub(base: bytes, state: IndexedCollection, before: bytes = b"") -> bool:
-    """Returns whether a write of the collection `state` must be sent as a *stub*, a stand-in without members. That is so if
-    neither the changes nor the whole collection can be sent.
+    """Returns whether a write of `state` must be sent as a stub, because neither its changes nor all of it can be sent.
 
-    The changes can be sent if `state` remembers them since the state with the checksum `base`. The function first tries to
-    compute them from the earlier record `before`. The whole collection cannot be sent if it exceeds RECORD_BYTES_MAX. Nor is
-    it sent if it is the new result of a command such as `COPY`, whose members the owners have received beforehand.
+    The changes since the checksum `base` may be remembered, or be computed from the record `before`. The whole is not sent if it
+    exceeds RECORD_BYTES_MAX, or is a copy that the owners have staged.
     """
     bridge(before, state)
     return (state.is_placed or state.encoded_size > RECORD_BYTES_MAX) and changes_since(base, state) is None
@@ -277,11 +240,7 @@ def _for_people(state: IndexedCollection) -> tuple[Dot, bytes]:
 
 
 def summary(record: bytes) -> bytes:
-    """Returns a record for display, in which a plain value such as "a set of 100,000" replaces a large collection. The causal
-    context stays.
-
-    Any other record is returned whole. So is a readable collection of up to SENT_WHOLE_MAX bytes.
-    """
+    """Returns a record for display, in which a value such as "a set of 100,000" replaces a large or unreadable collection."""
     state = collection_in(record)
     record = encoded_or_stub(state if state is not None and is_worth_ranges(state) else record)
     if not is_stub(record):
@@ -292,9 +251,7 @@ def summary(record: bytes) -> bytes:
 
 
 def has_all(record: bytes, stub: bytes) -> bool:
-    """Returns whether the record already has all changes of a peer's large collection. `stub` is the stand-in without members
-    that the peer has sent instead of that collection.
-    """
+    """Returns whether the record already has all changes of the collection for which `stub` stands."""
     if record[:CHECKSUM_BYTES] == stub[:CHECKSUM_BYTES]:
         return True
     indexed = collection_in(record) or as_indexed(record)
@@ -303,23 +260,16 @@ def has_all(record: bytes, stub: bytes) -> bool:
 
 
 def lacks_only_drops(record: bytes, reply: bytes) -> bool:
-    """Returns whether a peer's `reply` differs from `record` only because the peer has garbage-collected removed members.
+    """Returns whether a peer's `reply` seems to differ from `record` only because the peer has collected removed members.
 
-    The function assumes so if three things hold. The record still has versions of removed members. The reply is a *stub*, a
-    stand-in for a collection without its members. And the record has all writes that the stub names.
-
-    Owners collect such versions at different times, and do not count that as a write (V8). So their checksums may differ
-    although they show the same members.
+    Owners do that at different times, and it counts as no write (V8). So their checksums may differ although they show the same.
     """
     return type(record) is IndexedCollection and record.removed.size > 0 and is_stub(reply) and has_all(record, reply)
 
 
 def continues(stub: bytes, record: bytes) -> bool:
-    """Returns whether a peer's collection has all changes of `record`. `stub` is the stand-in without members that the peer
-    has sent instead of its collection.
-
-    If the peer's collection lacks some of these changes, it may have been deleted and built anew. Returns False if `record`
-    is no large collection.
+    """Returns whether `record` is a large collection, and the stub's collection has all its changes. Otherwise the peer's may
+    have been deleted and built anew.
     """
     indexed = as_indexed(record)
     return indexed is not None and progress_of(stub).includes(indexed.progress)
@@ -345,9 +295,8 @@ def select_members(record: bytes, names: Collection[bytes]) -> bytes:
 def ready_to_send(base: bytes, record: bytes, before: bytes = b"") -> bytes:
     """Returns a written record in a condition in which `as_sent` can send it without reading the disk.
 
-    If the record remembers its changes since the state with the checksum `base`, these changes suffice. They may also be
-    computed from the earlier record `before`. If the whole collection has to be sent, it is encoded now. So an unreadable
-    page raises PageUnreadable here, where the write can still fail, and not later, when the node sends its messages.
+    The changes since the checksum `base` may be remembered, or be computed from the record `before`. Otherwise the whole
+    collection is encoded now. So PageUnreadable is raised here, where the write can still fail.
     """
     # hot path
     if type(record) is not IndexedCollection:
@@ -365,12 +314,10 @@ def ready_to_send(base: bytes, record: bytes, before: bytes = b"") -> bytes:
 
 
 def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:
-    """Returns the pair (checksum, bytes) with which a written `record` is sent to other owners. `base` is the checksum of the
-    state before the write.
+    """Returns the base and the bytes with which a written record is sent. `base` is the checksum before the write.
 
-    If possible, the bytes are only the changes since `base`. A collection that cannot be sent whole goes as a *stub*, a
-    stand-in without members, and its checksum in the pair is UNKNOWN. In both cases, one more byte behind the checksum says
-    that the bytes are no complete state. Otherwise the pair is `base` and the complete record.
+    The bytes are the changes since `base` if possible, else the complete record, and else a stub with the base UNKNOWN. One more
+    byte behind the base says that they are no complete state.
     """
     if not isinstance(record, IndexedCollection):
         patch = patches.since(base, record) if type(record) is LargeString else None
@@ -394,11 +341,8 @@ def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:
 
 
 def changes_since(base: bytes, record: bytes) -> list[bytes] | None:
-    """Returns the encoded changes that lead from the state with the checksum `base` to `record`, oldest first. Returns None
-    if the record does not remember them.
-
-    A command may also have attached unchanged members to a collection, so that other owners get them again (`confirmation`).
-    These members are the last item.
+    """Returns the encoded changes since the state with the checksum `base`, oldest first, or None if the record does not
+    remember them. A confirmation (collection_excerpts.py) comes last.
     """
     if type(record) is LargeString:
         return None if (patch := patches.since(base, record)) is None else [patch] * (record[:CHECKSUM_BYTES] != base)

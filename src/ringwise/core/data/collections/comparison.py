@@ -16,9 +16,7 @@ from ringwise.core.data.collections.tree import Tree
 
 
 def before(tree: Tree, key: bytes | None) -> tuple[int, int]:
-    """Returns how many entries of the tree sort before `key`, and the XOR of their hashes. If `key` is None, all entries
-    count.
-    """
+    """Returns how many entries sort before `key`, and the XOR of their hashes. If `key` is None, all entries count."""
     if key is None:
         return tree.size, hash_of(tree.root)
     page = tree.root
@@ -34,9 +32,7 @@ def before(tree: Tree, key: bytes | None) -> tuple[int, int]:
 
 
 def differing_keys(one: Tree, other: Tree) -> Iterator[bytes]:
-    """Yields, in ascending order, the keys that only one tree has, or that have different values. Equal pages are skipped
-    unread.
-    """
+    """Yields, in ascending order, the keys that only one tree has, or that have different values."""
     mine = _Cursor(one)
     theirs = _Cursor(other)
     while True:
@@ -51,9 +47,7 @@ def differing_keys(one: Tree, other: Tree) -> Iterator[bytes]:
 
 
 class _Cursor:
-    """Keeps the part of a B+tree that a comparison has not yet visited: first `entries`, and then `pages`. Both lists
-    descend, so the next item is the last.
-    """
+    """The part of a tree that a comparison has not visited: first `entries`, then `pages`. Both descend, so the next is last."""
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
@@ -76,11 +70,8 @@ class _Cursor:
 
 
 def _differing_entries(mine: list[tuple[bytes, bytes]], theirs: list[tuple[bytes, bytes]]) -> Iterator[bytes]:
-    """Compares two descending lists of (key, value) entries, and yields each key that only one list has, or whose values
-    differ.
-
-    It pops the compared entries, and stops when one list is used up. A list that is empty from the start means that its tree
-    has no more entries. All keys of the other list are then yielded.
+    """Pops entries from two descending lists until one is used up, and yields the keys in which they differ. A list that is
+    empty from the start means that its tree has ended, so all keys of the other are yielded.
     """
     if not (mine and theirs):
         while rest := mine or theirs:

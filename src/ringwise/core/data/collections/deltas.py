@@ -47,7 +47,7 @@ def encode_delta(delta: Delta) -> bytes:
 
 
 def decode_delta(record: bytes) -> Delta:
-    """Decodes a *delta*, the record of one change to a large collection. Raises RecordDamaged if its checksum does not match."""
+    """Decodes a delta. Raises RecordDamaged if its checksum does not match."""
     # hot path
     if xxh3_64_digest(record[_BODY]) != record[CHECKSUM]:
         raise RecordDamaged("its checksum does not match")
@@ -63,12 +63,10 @@ def is_first_form(record: bytes) -> bool:
 
 
 def from_first_form(record: bytes, has_base: bool) -> bytes:
-    """Converts a *delta*, one change to a large collection, from the log format of release 0f4377a to today's format. Raises
-    one of `UNDECODABLE` if the delta is damaged.
+    """Converts a delta that release 0f4377a has logged. Raises one of `UNDECODABLE` if it is damaged.
 
-    The old format lists some writes only by their ids, and does not say whether the delta has their full effects. `has_base`
-    says that this node has the state from which the delta was made. Then these writes count as received. Otherwise they count
-    as still missing.
+    That form does not say whether it has the full effects of the dots that it lists. They count as received if this node has the
+    state from which the delta was made (`has_base`), and otherwise as missing.
     """
     names, vector, cloud, siblings = _first_form_decoder.decode(memoryview(record)[FORM_AT + 1 :])
     if not records.is_intact(record) or sum(last for _, last in vector) > _FIRST_FORM_DOTS_MAX:
@@ -79,20 +77,14 @@ def from_first_form(record: bytes, has_base: bool) -> bytes:
 
 
 def repetition(siblings: list[Sibling], names: Iterable[bytes] = (), covered: Iterable[Dot] = ()) -> bytes:
-    """Encodes a *delta*, a change to a large collection, that sends the existing versions `siblings` again. The delta does
-    not say which older versions they once replaced.
-
-    The delta also removes the versions with the ids `covered`, which belong to the members `names`.
+    """Encodes a delta that sends existing versions again, without those that they once replaced. It also removes the versions
+    `covered` of the members `names`.
     """
     return encode_delta(Delta(list(names), list(covered), siblings, repeated=[each.dot for each in siblings]))
 
 
 def as_partial_state(delta: bytes) -> bytes:
-    """Converts a *delta*, one change to a large collection, to an ordinary record that has seen only the writes in that
-    change.
-
-    The record is marked as partial, which means that it lacks the rest of the key.
-    """
+    """Converts a delta to an ordinary record that has seen only its writes, and is marked as partial."""
     content = decode_delta(delta)
     dots = DotSet()
     dots.add(content.dots())
@@ -104,7 +96,7 @@ def combine_encoded(deltas: Sequence[bytes]) -> bytes:
 
 
 def combine(deltas: Iterable[Delta]) -> bytes:
-    """Encodes one *delta*, a change to a large collection, that has the effects of all `deltas`. These may come in any order."""
+    """Encodes one delta that has the effects of all `deltas`, which may come in any order."""
     names: set[bytes] = set()
     covered: set[Dot] = set()
     complete: set[Dot] = set()
@@ -125,7 +117,7 @@ def combine(deltas: Iterable[Delta]) -> bytes:
 
 
 class Revision(msgspec.Struct, frozen=True, gc=False):
-    """Records the *delta*, the encoded change, that made a state of a collection from the previous state."""
+    """The delta that made a state of a collection from the previous state."""
 
     base: bytes  # the checksum of the state before
     progress: Progress  # of the state before
@@ -135,11 +127,7 @@ class Revision(msgspec.Struct, frozen=True, gc=False):
 
 
 class Revisions(msgspec.Struct, gc=False):
-    """Has the last *revisions* that led to a state of a collection, oldest first. A revision records one change, and the
-    state before that change.
-
-    The next state has these revisions and one more. Both states share one list, and each knows where its own part ends.
-    """
+    """The last revisions that led to a state, oldest first. Successive states share one list, and each knows its own end."""
 
     _all: list[Revision] = []
     _end: int = 0
@@ -147,10 +135,8 @@ class Revisions(msgspec.Struct, gc=False):
     _size_max: int = 0  # beyond it, the first ones are dropped
 
     def and_then(self, revision: Revision, versions_size: int) -> Revisions:
-        """Returns these revisions followed by a new revision.
-
-        The oldest revisions are dropped if the result would take too much memory. The limit depends on `versions_size`, the
-        size of the collection in bytes.
+        """Returns these revisions and a new one, without the oldest if they are too many for a collection of `versions_size`
+        bytes.
         """
         # hot path
         revisions = self._all
@@ -185,19 +171,15 @@ class Revisions(msgspec.Struct, gc=False):
         return map(self._all.__getitem__, reversed(range(self._end)))
 
     def after(self, checksum: bytes) -> list[Revision] | None:
-        """Returns the revisions since the state with this checksum, or None if no remembered revision was made from that
-        state.
-        """
+        """Returns the revisions since the state with this checksum, or None if none was made from that state."""
         for at in range(self._end - 1, -1, -1):
             if self._all[at].base == checksum:
                 return self._all[at : self._end]
         return None
 
     def missed_by(self, reader: Progress) -> list[Revision] | None:
-        """Returns the revisions whose writes another node lacks. `reader` says which writes that node has.
-
-        Returns None if there are no revisions, or if the node also lacks writes from before the oldest revision. Each state
-        has all writes of the earlier states. So a binary search finds the latest state whose writes the node has.
+        """Returns the revisions that a node with the progress `reader` lacks. Returns None if there are no revisions, or if the
+        node also lacks writes from before the oldest.
         """
         revisions = self._all
         # The reader includes the state before revision `low`, and not the one before revision `high`.
@@ -218,11 +200,9 @@ class Revisions(msgspec.Struct, gc=False):
 
 
 def _latest(revisions: list[Revision], size: int, versions_size: int) -> Revisions:
-    """Shortens `revisions`, a collection's list of recent changes, and returns the rest as `Revisions`. It drops the oldest
-    changes until there is room for several new ones.
+    """Drops the oldest revisions until there is room for several new ones. The last one stays, and so do very recent ones.
 
-    `size` is the memory that the list takes, in bytes. The limit depends on `versions_size`, the size of the collection in
-    bytes. The last change always stays. Other very recent changes stay, too, up to RECENT_BYTES.
+    `size` is the memory of the list, and `versions_size` the size of the collection, both in bytes.
     """
     size_max = min(max(versions_size // REVISIONS_SHARE, REVISIONS_BYTES_MIN), REVISIONS_BYTES_MAX)
     dropped = 0

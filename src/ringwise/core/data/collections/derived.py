@@ -26,9 +26,7 @@ Entry: TypeAlias = tuple[bytes, bytes]  # a key and its value
 
 
 class Derivation(NamedTuple):
-    """Says how the entries of a collection's *second index*, such as a sorted set's index by score, follow from the versions
-    of each member.
-    """
+    """How the entries of a derived tree follow from the rows."""
 
     tree: type[Tree]
     entry_of: Callable[[bytes, Row], Entry | None]  # for a name and its versions, of which it has some
@@ -38,11 +36,7 @@ class Derivation(NamedTuple):
         return self.tree.of_sorted(*columns_of(filter(None, entries)), snapshot)
 
     def changes(self, changed: Iterable[tuple[bytes, Row, Row]]) -> dict[bytes, bytes | None]:
-        """Returns the entries of the second index that must change, as a dict from key to new value. A value of None removes
-        its key.
-
-        `changed` has one tuple for each changed member: its name, its old versions and its new versions.
-        """
+        """Returns the entries that must change, with None for one that goes. `changed` has names with their old and new rows."""
         # hot path
         entries: dict[bytes, bytes | None] = {}
         entry_of = self.entry_of

@@ -19,15 +19,11 @@ WHOLE_BYTES_MAX = 32 * 1024 * 1024  # unless that is larger than this
 
 
 def bridge(before: bytes, after: bytes) -> None:
-    """Computes the change from the collection `before` to the collection `after`, and makes `after` remember that change. So
-    the write can be sent without the unchanged members.
+    """Makes the collection `after` remember one delta from `before`, so that the write can be sent without the unchanged
+    members.
 
-    Nothing happens in these cases:
-
-    * `before` is no large collection, or `after` is cheaper to send whole.
-    * `after` does not descend from `before`, or only one of the two is a partial record.
-    * `after` equals `before`, or already remembers its changes since `before`.
-    * `after` is the new result of a command such as `COPY`, whose members the owners have received beforehand.
+    Nothing happens if `after` is cheaper to send whole, does not descend from `before`, remembers its changes already, or is a
+    copy that the owners have staged. Both must be large collections, and equally partial.
     """
     if type(before) is not IndexedCollection or type(after) is not IndexedCollection or not is_worth_ranges(after):
         return
@@ -47,11 +43,7 @@ def bridge(before: bytes, after: bytes) -> None:
 
 
 def difference(state: IndexedCollection, record: bytes) -> Delta:
-    """Returns one change (a `Delta`) with all that the collection `state` has and `record` lacks. Merging that change into
-    the record equals merging the whole collection.
-
-    If both are large collections of one type, the function reads only the pages that they do not share.
-    """
+    """Returns one delta whose merge into `record` equals that of the whole collection `state`. Shared pages are not read."""
     other = as_indexed(record) or records.unpack(record)
     mine = state.progress
     theirs = Progress.of(other)
@@ -74,11 +66,8 @@ def difference(state: IndexedCollection, record: bytes) -> Delta:
 def _differing(
     state: IndexedCollection, other: IndexedCollection | records.Record
 ) -> Iterator[tuple[Iterable[Sibling], Iterable[Sibling]]]:
-    """Yields the differences of two states of a collection in portions. Each portion is a pair: some versions of `state`, and
-    some versions that only `other` has.
-
-    Each version of `state` that `other` has not seen is in the first element of some pair. The first elements may also have
-    versions that `other` has seen.
+    """Yields pairs of some versions of `state`, and some versions that only `other` has. The first parts include every version
+    that `other` has not seen, and may have more.
     """
     if isinstance(other, IndexedCollection) and share_a_type(state, other):
         rows = differing_rows(state, other)

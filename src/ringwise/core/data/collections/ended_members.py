@@ -42,10 +42,9 @@ GUESSES_MAX = 16  # of the members that were written last
 
 
 class Ended(Struct, frozen=True):
-    """Is a filter that selects the versions of members that a `DEL` or an expiry of the whole key has removed.
+    """The sieve that takes the members which a `DEL` or an expiry of the whole key has ended.
 
-    All three fields are timestamps. `deleted` belongs to the last `DEL`, and `expired` to the last expiry. Increments of
-    fields from before `cut` no longer count.
+    All fields are stamps: of the last `DEL`, of the last expiry, and the cut before which contributions no longer count.
     """
 
     deleted: int
@@ -75,10 +74,8 @@ EVERY_MEMBER = Ended(1 << 64)
 
 
 class Bulk(Sibling, frozen=True, gc=False):
-    """Is a placeholder for many members of a large collection, in a list of the versions that a write replaces.
-
-    The filter `sieve` selects these members. With the filter EVERY_MEMBER, the placeholder stands for all members of the
-    content type `role`. Any other filter selects members of all types.
+    """A placeholder for the many members that `sieve` takes, among the versions that a write replaces. With EVERY_MEMBER, it
+    stands for all members of the type `role`. Any other sieve takes members of all types.
     """
 
     role: str  # the content type of that collection
@@ -90,11 +87,8 @@ class Bulk(Sibling, frozen=True, gc=False):
 
 
 def members_of(kind: Kind | None, state: IndexedCollection, wall_ms: int) -> Members:
-    """Returns a view of the visible members of a large collection that needs filtering. Filtering is needed if a `DEL` or an
-    expiry of the key has removed some members, or if the key also has another type.
-
-    `kind` chooses a hash, a sorted set, a list or a stream, whose view is a `Fields`. None chooses a set, whose view is a
-    `Members`. Raises Unpurged if both the removed and the remaining members are too many for memory.
+    """Returns a view of the visible members: the `Fields` of this kind, or the `Members` of a set if `kind` is None. Raises
+    Unpurged if both the ended and the remaining members are too many for memory.
     """
     if (role := kind.entry if kind else MEMBER) not in state.by_type:
         return _listed(kind, beside_members(state), wall_ms)
@@ -129,12 +123,7 @@ def members_of(kind: Kind | None, state: IndexedCollection, wall_ms: int) -> Mem
 
 
 def sides_beyond_memory(state: IndexedCollection, sieve: Ended) -> LargeSides | None:
-    """Checks whether the members that the filter `sieve` selects as deleted or expired, and the remaining members, are both
-    too many for memory.
-
-    If so, the result says which group is smaller, and has a sample of the remaining members. Otherwise the result is None.
-    For a collection that is small enough for one write to remove its members, the result is None, and no page is read.
-    """
+    """Does as `large_sides`, but reads no page of a collection that is small enough for one write to remove its members."""
     return large_sides(state, sieve) if needs_purge(state.totals) else None
 
 
@@ -153,24 +142,17 @@ def _raise_limits(totals: Totals, stamp: int, cut: int) -> None:
 
 
 def note_purged(state: IndexedCollection, ended: Ended) -> None:
-    """Records in `state.totals` that the members which the filter `ended` selects as deleted or expired have just been
-    removed. So no command reads all pages to look for such members.
-    """
+    """Notes in the totals that the members which `ended` takes are gone, so that no command reads all pages for them."""
     _raise_limits(state.totals, ended.deleted, ended.cut)
 
 
 def beside_members(state: IndexedCollection) -> list[Sibling]:
-    """Returns the versions of a large collection, with one placeholder (`Bulk`) instead of all members of each type.
-
-    So a command of another type, such as `SET`, can replace the members without reading them.
-    """
+    """Returns the versions of a large collection, with one `Bulk` for the members of each type. This reads no page."""
     return [*state.others, *(Bulk.of(each) for each in state.by_type.values() if each.rows.size)]
 
 
 def has_newer(state: IndexedCollection, rival: Sibling, wall_ms: int) -> bool:
-    """Returns whether a visible member of the type `state.content_type` is newer than `rival`, a version of another type in
-    the same key.
-    """
+    """Returns whether a visible member of the type `state.content_type` is newer than `rival`, a version of another type."""
     body = state.by_type[state.content_type]
     if body.totals.stamp < rival.stamp:
         return False
@@ -184,12 +166,9 @@ def has_newer(state: IndexedCollection, rival: Sibling, wall_ms: int) -> bool:
 
 
 def newest_shown(state: IndexedCollection, body: IndexedCollection, wall_ms: int) -> Sibling | None:
-    """Returns the newest visible version in `body`, or None if no version is visible. `state` is a key with several types,
-    and `body` has its members of one type.
+    """Returns the newest visible version in `body`, or any that is newer than all other types of `state`, or None.
 
-    The caller only wants to know which type is the newest. So the result may instead be any visible version that is newer
-    than all other types of the key. Unless a quick guess finds such a version, the function reads all pages of `body`, and
-    caches the result.
+    Unless a quick guess finds one, the function reads all pages of `body`, and caches the result.
     """
     stamps = [each.totals.stamp for each in state.bodies if each is not body]
     stamps += [each.stamp for each in state.others if each.content_type not in (MEMBER_TOMBSTONE, EXPIRY)]
@@ -212,11 +191,7 @@ class _Newest(NamedTuple):
 def _newest_in(
     state: IndexedCollection, body: IndexedCollection, rows: Iterable[Row], enough: int, wall_ms: int
 ) -> _Newest:
-    """Returns the newest visible version in `rows`, and whether its timestamp exceeds `enough`. Each row has the versions of
-    one member of the collection `body`.
-
-    The search stops early, at the first version whose timestamp exceeds `enough`.
-    """
+    """Returns the newest visible version in these rows of `body`. The search stops at the first whose stamp exceeds `enough`."""
     newest = None
     for each in _shown(state, body.kind, rows, wall_ms):
         newest = each if newest is None else max(newest, each, key=age_key)
@@ -228,11 +203,8 @@ def _newest_in(
 
 
 def _likely_newest(state: IndexedCollection, body: IndexedCollection) -> Iterator[Row]:
-    """Yields the versions of those members of `body` that were probably written last, one tuple for each member. `body` has
-    the members of one type of the key `state`.
-
-    The guesses are the member that the last search has found, the recently written members, and the first and the last member
-    of the tree. A right guess saves reading all pages to find which type of the key is the newest.
+    """Yields the rows of `body` that were probably written last: the one that the last search has found, those of recent
+    changes, and both ends of the tree. A right guess saves reading all pages.
     """
     rows = body.rows
     for name in chain(rows.snapshot.found_names.get(body.content_type, ()), islice(state.recent_names(), GUESSES_MAX)):
@@ -242,18 +214,12 @@ def _likely_newest(state: IndexedCollection, body: IndexedCollection) -> Iterato
 
 
 def _all_rows(body: IndexedCollection) -> Iterator[Row]:
-    """Yields the versions of all members of the collection `body`, one tuple for each member.
-
-    Raises AllPagesNeeded if the members are many, and the caller must not wait. As a generator, it raises that error only
-    when the caller takes the first tuple.
-    """
+    """Yields all rows. As a generator, it raises AllPagesNeeded only when the caller takes the first."""
     yield from in_one_pass(body.rows.values(), body.rows.size)
 
 
 def _shown(state: IndexedCollection, kind: Kind | None, rows: Iterable[Row], wall_ms: int) -> Iterator[Sibling]:
-    """Yields the versions in `rows` that a client would see at `wall_ms`. Each row has the versions of one member of the
-    collection `state`.
-    """
+    """Yields the versions in `rows` that a client would see at `wall_ms`."""
     ended = Ended.at(state, wall_ms)
     fields_ms = wall_ms if state.fields_ms is None else state.fields_ms
     for row in rows:
@@ -266,16 +232,12 @@ def _shown(state: IndexedCollection, kind: Kind | None, rows: Iterable[Row], wal
 
 
 def types_in(bulks: Sequence[Bulk]) -> set[str]:
-    """Returns the content types that a write replaces completely. `bulks` are placeholders, each of which stands for many
-    members that the write replaces.
-    """
+    """Returns the content types that these placeholders replace completely."""
     return {each.role for each in bulks if each.sieve == EVERY_MEMBER}
 
 
 def without_bulks(state: IndexedCollection, bulks: Sequence[Bulk]) -> bytes:
-    """Returns the collection without the members that a write is about to replace. Each of the `bulks` selects many members,
-    either by their data type or by a filter.
-    """
+    """Returns the collection without the members for which these placeholders stand."""
     rest = with_types(state, state.by_type.keys() - types_in(bulks))
     for each in bulks:
         if each.sieve != EVERY_MEMBER and isinstance(rest, IndexedCollection):
@@ -284,9 +246,7 @@ def without_bulks(state: IndexedCollection, bulks: Sequence[Bulk]) -> bytes:
 
 
 def without(state: IndexedCollection, sieve: Sieve) -> bytes:
-    """Returns the collection without those versions of members that the filter `sieve` selects. The causal context still
-    counts the removed versions as seen.
-    """
+    """Returns the collection without the versions that `sieve` takes. Its context still covers them."""
     few, are_left = sift(state, sieve)
     if are_left:
         return encode(state.with_siblings([*few, *state.others]), state.progress.missing)

@@ -59,28 +59,21 @@ _without_content = lru_cache(indexed.without_content)
 
 
 def collection_in(record: bytes) -> IndexedCollection | None:
-    """Returns the large collection that a record holds in memory, or None if it holds none.
-
-    The function also looks inside a Paxos record of release 0.4.0. Unlike `as_indexed`, it decodes no bytes.
+    """Returns the large collection that a record or a register holds in memory, or None. Unlike `as_indexed`, it decodes
+    nothing.
     """
     state = record.collection if type(record) is LargeRegister else record
     return state if type(state) is IndexedCollection else None
 
 
 def with_collection(record: bytes, state: IndexedCollection) -> bytes:
-    """Returns the record with its large collection replaced by `state`, which has the same content in other B+tree pages.
-
-    If the record is a Paxos record of release 0.4.0, the result keeps its ballots.
-    """
+    """Returns the record with its large collection replaced by `state`, which has the same content in other pages."""
     return records.with_collection(bytes(record), state) if type(record) is LargeRegister else state
 
 
 def after_flush(record: bytes, revisions_bytes_max: int) -> bytes:
-    """Returns an equal record that takes less memory, after a flush has written the pages of its large collection to the
-    disk.
-
-    The collection in the result refers to the stored pages instead of keeping them in memory. Its history of recent changes
-    is cut to `revisions_bytes_max` bytes. A record without a large collection is returned unchanged.
+    """Returns an equal record that refers to the pages which a flush has stored, instead of keeping them in memory. Its
+    revisions are cut to `revisions_bytes_max`.
     """
     if (before := collection_in(record)) is None:
         return record
@@ -93,9 +86,7 @@ def after_flush(record: bytes, revisions_bytes_max: int) -> bytes:
 
 
 def gets_head(state: IndexedCollection) -> bool:
-    """Returns whether the collection is large enough to be stored as B+tree pages, with a *head* record that has their roots.
-    A smaller collection is stored as one ordinary record.
-    """
+    """Returns whether the collection is large enough to be stored with a head, rather than as an ordinary record."""
     share = indexed.SORTED_SHARE if state.kind is SORTED else 1
     return state.encoded_size * share >= indexed.INDEX_FROM_BYTES and state.rows.size > 0
 
@@ -105,9 +96,7 @@ def is_inline(state: IndexedCollection) -> bool:
 
 
 def has_pages(record: bytes) -> bool:
-    """Returns whether the record is a collection that may have B+tree pages on the disk, or that is so large that a flush may
-    write such pages.
-    """
+    """Returns whether the record is a collection that may have pages on the disk, or may get some in a flush."""
     state = collection_in(record)
     if state is None:
         return False
@@ -116,12 +105,7 @@ def has_pages(record: bytes) -> bool:
 
 
 def encode_head(record: bytes, trees: Sequence[Tree], generation: Generation | None) -> bytes:
-    """Encodes the *head* of the large collection in `record`: the bytes that a storage engine keeps under the collection's
-    key.
-
-    The head has the roots of the B+trees `trees`, and all that belongs to no member, such as the causal context. `generation`
-    names the pages that are stored separately. It is None if all pages are inside the head.
-    """
+    """Encodes the head of the collection in `record`, with the roots of `trees`. `generation` is None if it has all pages."""
     state = collection_in(record)
     assert state is not None
     context = *state.progress.lists(), state.world, state.partial
@@ -141,11 +125,9 @@ def is_head(stored: bytes) -> bool:
 
 
 def decode_head(stored: bytes, snapshot_of: Callable[[Generation, Sequence[Page]], Snapshot]) -> bytes:
-    """Decodes the *head* of a large collection, the bytes that a storage engine keeps under its key. Returns the record that
-    the store keeps in memory.
+    """Returns the record that the store keeps in memory for a head whose checksum the caller has checked.
 
-    The caller must have checked the checksum of `stored`. `snapshot_of` returns the object that reads the collection's stored
-    pages. Its arguments are the `Generation` that names these pages, and the roots of the B+trees.
+    `snapshot_of` gets the generation and the roots of the trees, and returns the object that reads their stored pages.
     """
     # hot path
     inner = stored if stored[FORM_AT] == HEAD else records.state_of(stored)

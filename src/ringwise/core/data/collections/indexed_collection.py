@@ -91,12 +91,7 @@ _INDEXED_FORMS = frozenset([bytes([ROWS]), bytes([REGISTER]), _PAGED_FORM])
 
 
 class IndexedCollection(Indexed):
-    """Is one state of a large set, hash, sorted set, list or stream, with its versions in a B+tree by member.
-
-    A *row* of that tree has the versions of one member. The tree `removed` lists the fields that were removed but still have
-    versions. The tree `derived` is a second index: by score, by expiry or by consumer. Concurrent writes can give a key
-    members of several types, and each type then has its own trees. A *stamp* is the timestamp of a version.
-    """
+    """One state of a large set, hash, sorted set, list or stream."""
 
     content_type: str  # of its members or entries
     kind: Kind | None  # of a hash or a sorted set
@@ -134,10 +129,7 @@ class IndexedCollection(Indexed):
 
     @property
     def is_pure(self) -> bool:
-        """Returns whether the key has only this collection, and no other type, plain value or tombstone of a plain value.
-
-        The collection's expiries, and its tombstones for removed members, count as parts of the collection.
-        """
+        """Returns whether the key has only this collection, with its expiries and member tombstones."""
         # hot path
         for each in self.others:
             if each.content_type != MEMBER_TOMBSTONE and each.content_type != EXPIRY:
@@ -146,17 +138,12 @@ class IndexedCollection(Indexed):
 
     @property
     def by_type(self) -> dict[str, IndexedCollection]:
-        """Returns a dict that maps each content type of the key's members to the collection with the members of that type.
-
-        If the key has only one type, the only value is this object.
-        """
+        """Returns the body of each content type. If the key has only one type, that is this object."""
         return {each.content_type: each for each in self.bodies or (self,)}
 
     @property
     def trees(self) -> list[Tree]:
-        """Returns all B+trees of the collection: the rows, the removed fields and the derived tree of each type. All trees
-        read their stored pages through the same `Snapshot`.
-        """
+        """Returns the rows, the removed fields and the derived tree of each type. They all share one `Snapshot`."""
         if self.bodies:
             return [tree for body in self.bodies for tree in all_trees_of(body)]
         return [self.rows, self.removed, *([] if self.derived is None else [self.derived])]
@@ -171,10 +158,7 @@ class IndexedCollection(Indexed):
         return self.expiries is not None and self.expiries.size + self.removed.size == self.rows.size
 
     def count_expired(self, wall_ms: int) -> int:
-        """Returns how many fields of a hash have reached their own expiry by `wall_ms`.
-
-        It reads pages only if some expiries have passed, and others have not.
-        """
+        """Returns how many fields have reached their own expiry. It reads pages only if some have, and others have not."""
         if (index := self.expiries) is None or wall_ms < self.totals.first_expiry_ms:
             return 0
         return index.size if wall_ms >= self.totals.last_expiry_ms else index.count_upto(wall_ms)
@@ -183,9 +167,7 @@ class IndexedCollection(Indexed):
         return living_names(self, wall_ms)
 
     def recent_names(self) -> Iterator[bytes]:
-        """Yields the names of the members that were written recently, of any type, the latest first. They come from this
-        state's history of recent changes.
-        """
+        """Yields the names of the members of any type that the revisions have written, the latest first."""
         for revision in reversed(self.revisions):
             yield from map(name_of, filter(is_row, decode_delta(revision.delta).siblings))
 
@@ -211,10 +193,7 @@ class IndexedCollection(Indexed):
         return [*versions, *self.others]
 
     def versions_beside(self, version: Sibling) -> Sequence[Sibling]:
-        """Returns the stored versions of the member to which `version` belongs.
-
-        If `version` belongs to no member, as an expiry of the key does, the result is all versions that belong to no member.
-        """
+        """Returns the versions of the member to which `version` belongs, or `others` if it belongs to none."""
         if not is_row(version):
             return self.others
         body = self.by_type.get(type_of(version))
@@ -234,10 +213,10 @@ class IndexedCollection(Indexed):
         return Record(vector, cloud, siblings, self.world, self.partial)
 
     def encoded(self, may_pause: bool = False) -> bytes:
-        """Returns the complete bytes of the record. With `may_pause`, the call may pause to let other tasks run.
+        """Returns the complete bytes of the record. With `may_pause`, other work may run meanwhile.
 
-        The last few results are cached, because a write needs the same bytes for each owner and for the disk. The cache is
-        keyed by checksum, because a state as its key would keep that state's pages alive.
+        A write needs the same bytes for each owner and for the disk, so the last few are cached. The cache is keyed by checksum,
+        because a state as its key would keep its pages alive.
         """
         checksum = self[:CHECKSUM_BYTES]
         record = self.whole or _encoded.get(checksum)
@@ -249,10 +228,8 @@ class IndexedCollection(Indexed):
         return record
 
     def in_order(self) -> ScoreIndex:
-        """Returns the index of a sorted set's members by score, and builds it first if it is missing.
-
-        Building takes a quarter of a second for 100,000 members. So a worker thread builds the index of a large set when it
-        decodes that set.
+        """Returns a sorted set's index by score, and builds it if it is missing. That takes a quarter of a second for 100,000
+        members, so a worker builds the index of a large set when it decodes the set.
         """
         self.unread_changes = 0
         if self.derived is None:
@@ -260,11 +237,8 @@ class IndexedCollection(Indexed):
         return self.derived  # type: ignore[return-value]  # by its kind
 
     def removals_since(self, earlier: bytes) -> int:
-        """Returns an upper bound for the number of fields that have entered the tree `removed` since the key had the record
-        `earlier`. Returns 0 if `earlier` is no large collection.
-
-        The growth of that tree does not give the number, because garbage collection may have taken other fields out of the
-        tree meanwhile.
+        """Returns at most how many fields have entered `removed` since the record `earlier`, or 0 if that is no large
+        collection. The growth of the tree does not tell, because other fields may have been collected meanwhile.
         """
         if type(earlier) is not IndexedCollection or earlier.removed.root is self.removed.root:
             return 0
@@ -276,10 +250,7 @@ class IndexedCollection(Indexed):
             yield from zip(names, map(int.from_bytes, stamps), strict=True)
 
     def removal_stamp(self, row: Row) -> bytes | None:
-        """Returns the greatest stamp of a removed field's versions, as 8 bytes for the tree `removed`.
-
-        Returns None if the field exists, or has no versions.
-        """
+        """Returns a removed field's value in the tree `removed`, or None if the field exists or has no versions."""
         # hot path
         for each in row:
             if each.content_type == self.content_type:
@@ -304,10 +275,8 @@ def type_of(row: Sibling) -> str:
 
 
 def as_indexed(record: bytes) -> IndexedCollection | None:
-    """Returns the record as an `IndexedCollection`, and decodes it if necessary. Returns None if the record is small,
-    damaged, or no collection.
-
-    A small collection is indexed, too, if it lists earlier writes that have yet to arrive.
+    """Returns the record as an `IndexedCollection`, and decodes it if necessary. Returns None if it is damaged, is no
+    collection, or is small and has no missing changes.
     """
     # hot path: several times for each write of a member.
     if type(record) is not bytes:
@@ -329,21 +298,15 @@ def _index_bytes(record: bytes) -> IndexedCollection | None:
 
 
 def shared(state: IndexedCollection | None) -> IndexedCollection | None:
-    """Returns a copy of a newly indexed collection that is safe to cache, or None if `state` is None.
-
-    Several keys with equal records may use the copy at once. That is safe because each key gets its own `Snapshot`, the
-    handle on its stored pages, when it changes or flushes the copy.
+    """Returns a copy of a newly indexed collection that is safe to cache. Several keys with equal records may use it, because
+    each gets a `Snapshot` of its own when it changes or flushes the copy.
     """
     snapshot = SharedSnapshot()
     return state and with_trees(state, [tree.with_root(tree.root, snapshot) for tree in state.trees])
 
 
 def is_worth_an_index(record: bytes) -> bool:
-    """Returns whether the bytes are a collection that the store should keep in a B+tree by member.
-
-    That is so if the collection is large, or lists earlier writes that have yet to arrive. A sorted set counts as large at a
-    smaller size than other types.
-    """
+    """Returns whether the bytes are a collection that is large, or has missing changes. A sorted set is large sooner."""
     size = len(record)
     if size <= ROWS_BODY_AT or record[FORM_AT] != ROWS:
         return False
@@ -353,11 +316,7 @@ def is_worth_an_index(record: bytes) -> bool:
 
 
 def may_be_large(chunk: Sequence[bytes]) -> bool:
-    """Returns whether any of the records in `chunk` may be a large collection or a long string in pages, which
-    `indexed_if_large` would convert.
-
-    The check is fast, because its loops over the records run in C.
-    """
+    """Returns whether `indexed_if_large` may convert any of these records. Its loops run in C."""
     # hot path
     longest = max(map(len, chunk))
     if longest * SORTED_SHARE < INDEX_FROM_BYTES or _INDEXED_FORMS.isdisjoint(forms := set(map(_form_of, chunk))):
@@ -366,17 +325,13 @@ def may_be_large(chunk: Sequence[bytes]) -> bool:
 
 
 def may_be_large_collection(stored: bytes) -> bool:
-    """Returns whether the bytes of a record may be a large collection. It judges only by their length, and by the byte that
-    names their encoding.
-    """
+    """Returns whether the bytes of a record may be a large collection, judged only by their length and their form."""
     return len(stored) >= INDEX_FROM_BYTES_DEFAULT and stored[FORM_AT] in (ROWS, REGISTER)
 
 
 def indexed_if_large(record: bytes) -> bytes:
-    """Converts a record from a disk or a peer to the object that the store keeps in memory.
-
-    A large collection gets a B+tree of its members. A long string that was encoded in pages is split into these pages. The
-    same happens to the state inside a Paxos record of release 0.4.0. Any other record is returned unchanged.
+    """Converts a record from a disk or a peer to the object that the store keeps in memory. A large collection gets its trees,
+    and a paged string its pages, also inside a register.
     """
     if isinstance(record, LargeRegister):
         return record
@@ -391,11 +346,8 @@ def indexed_if_large(record: bytes) -> bytes:
 
 
 def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection | None:
-    """Builds an `IndexedCollection` from a decoded record. Returns None if the record has no members, or too few for an index
-    to pay (`is_too_mixed`).
-
-    `missing` has the ids of earlier writes that have yet to arrive. If there are any, even a record without members is
-    indexed, because only an indexed collection can list these writes.
+    """Indexes a decoded record, or returns None if it has no members or `is_too_mixed`. With `missing` changes, even a record
+    without members is indexed, because only an indexed collection can list them.
     """
     types: dict[str, list[Sibling]] = {}
     for each in state.siblings:
@@ -410,9 +362,7 @@ def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection
 
 
 def new_body(role: str, versions: Sequence[Sibling], snapshot: Snapshot) -> IndexedCollection:
-    """Builds the B+trees for `versions`, which belong to members of the content type `role`. Returns the trees as a
-    collection with an empty causal context.
-    """
+    """Builds the body for versions of members of the content type `role`."""
     rows: dict[bytes, tuple[Sibling, ...]] = {}
     for each in versions:
         name = name_of(each)
@@ -434,11 +384,7 @@ def new_body(role: str, versions: Sequence[Sibling], snapshot: Snapshot) -> Inde
 def of_bodies(
     bodies: Iterable[IndexedCollection], others: Sequence[Sibling], progress: Progress, world: int, partial: int
 ) -> IndexedCollection:
-    """Builds the whole state of a key from its parts.
-
-    `bodies` has the members, as one collection for each content type. These collections must read their pages through the
-    same `Snapshot`. `others` are the versions that belong to no member, and `progress` is the causal context.
-    """
+    """Builds the state of a key from its bodies, which must share one `Snapshot`, and the versions that belong to no member."""
     first, *rest = bodies = sorted(bodies, key=lambda body: (not body.expiries, -body.rows.size, body.content_type))
     totals = reduce(Totals.plus, [body.totals for body in bodies]).after(others, ())
     empty = without_content(first.content_type, world, partial)
@@ -447,22 +393,14 @@ def of_bodies(
 
 
 def having_bodies(state: IndexedCollection, bodies: Sequence[IndexedCollection]) -> IndexedCollection:
-    """Attaches `bodies` to the new `state` of a key with several content types, and returns `state`.
-
-    `bodies` has one collection for each type. `state` must already have the B+trees of `bodies[0]`.
-    """
+    """Attaches `bodies` to a new state, which must have the trees of `bodies[0]` already, and returns that state."""
     state.bodies = tuple(bodies)
     state.memory_size += sum(body.memory_size for body in bodies[1:])
     return state
 
 
 def is_too_mixed(count: int, types: int, others: Sequence[Sibling]) -> bool:
-    """Returns whether a key has too few members for an index to pay, given that it has several content types or many versions
-    that belong to no member.
-
-    `count` is the number of versions of members, and `types` is the number of their content types. `others` are the versions
-    that belong to no member.
-    """
+    """Returns whether `count` versions of members are too few for an index to pay, beside several `types` or many `others`."""
     return (types > 1 or len(others) > OTHERS_MAX) and count <= max(OTHERS_MAX, len(others))
 
 
@@ -471,20 +409,13 @@ def derived_class(role: str) -> type[Tree]:
 
 
 def all_trees_of(body: IndexedCollection) -> tuple[Tree, Tree, Tree]:
-    """Returns the three B+trees of a collection with one content type: its members, its removed fields, and its second index,
-    such as that by score.
-
-    If the collection has no second index, the third tree is empty.
-    """
+    """Returns the three trees of a body. If it has no derived tree, the third is empty."""
     empty = derived_class(body.content_type).with_root(Leaf([], [], 0), body.rows.snapshot)
     return body.rows, body.removed, body.derived or empty
 
 
 def without_content(role: str, world: int, partial: int) -> IndexedCollection:
-    """Returns an incomplete collection that has only the content type `role`, and the attributes `world` and `partial`.
-
-    It serves as the template from which the function `following` makes the first state of a collection.
-    """
+    """Returns the template from which `following` makes the first state of a collection."""
     empty = IndexedCollection()
     empty.content_type = role
     empty.kind = maps.KINDS.get(role)
@@ -504,10 +435,7 @@ def following(
     removed: Tree,
     derived: Tree | None,
 ) -> IndexedCollection:
-    """Returns a new collection that is made of the given parts, and computes its checksum.
-
-    The content type and the attributes `world` and `partial` come from `state`.
-    """
+    """Returns a new collection of these parts, with the content type, `world` and `partial` of `state`."""
     # hot path: each attribute of a subclass of bytes takes a slow look-up, so they are set at once.
     vector = [*progress.vector.items()]
     world = state.world
@@ -543,11 +471,7 @@ def copy_of(state: IndexedCollection) -> IndexedCollection:
 
 
 def with_trees(state: IndexedCollection, trees: Sequence[Any]) -> IndexedCollection:
-    """Returns the collection with its B+trees replaced by `trees`.
-
-    The new trees must have the same entries as the old trees, but may have other pages. They must be in the order of
-    `state.trees`.
-    """
+    """Returns the collection with `trees`, which have the entries and the order of `state.trees`, but may have other pages."""
     bodies = [
         with_trees(body, [*trees[at * TREES : at * TREES + 2], trees[at * TREES + 2] or None])
         for at, body in enumerate(state.bodies)
@@ -561,9 +485,7 @@ def with_trees(state: IndexedCollection, trees: Sequence[Any]) -> IndexedCollect
 
 
 def with_others(state: IndexedCollection, others: Sequence[Sibling]) -> IndexedCollection:
-    """Returns the collection with `others` in place of its versions that belong to no member. The result has an empty history
-    of recent changes.
-    """
+    """Returns the collection with `others` in place of its own, and without revisions."""
     other = copy_of(state)
     other.others = tuple(others)
     other.totals = state.totals.after(others, state.others)
@@ -572,19 +494,15 @@ def with_others(state: IndexedCollection, others: Sequence[Sibling]) -> IndexedC
 
 
 def in_latest_snapshot(state: IndexedCollection) -> IndexedCollection:
-    """Returns an equal collection that keeps fewer pages in memory. The result refers to the disk for each page that a flush
-    has stored since `state` was made.
-    """
+    """Returns an equal collection that refers to the disk for each page that a flush has stored since `state` was made."""
     while (flushed := state.rows.snapshot.flushed) is not None:
         state = with_trees(state, [tree.after(flushed) for tree in state.trees])
     return state
 
 
 def encode(state: Record, missing: Collection[Dot] = ()) -> bytes:
-    """Converts a decoded state to the record that the store keeps in memory. It sorts `state.siblings` in place.
-
-    The result is an `IndexedCollection` if the state is a large collection, or if `missing` has the ids of earlier writes
-    that have yet to arrive. Otherwise the result is plain bytes.
+    """Returns the record that the store keeps for a decoded state, whose siblings it sorts in place. The result is indexed if it
+    is a large collection, or has `missing` changes.
     """
     state.siblings.sort(key=records.order)
     return encode_sorted(state, missing)

@@ -26,9 +26,7 @@ def is_only_large_collection(record: bytes) -> bool:
 
 
 def changed_members(earlier: bytes, later: bytes, content_type: str) -> Iterator[bytes]:
-    """Returns the names of the members of one content type whose versions differ between two records. It reads no page that
-    both share.
-    """
+    """Returns the names of the members of one type whose versions differ between two records. Shared pages are not read."""
     before = _rows_of(earlier, content_type)
     after = _rows_of(later, content_type)
     return (key[after.hash_bytes :] for key in differing_keys(before, after))
@@ -42,10 +40,10 @@ def _rows_of(record: bytes, content_type: str) -> Rows:
 
 
 def changes_unseen_by(context: Context, record: bytes) -> bytes | None:
-    """Returns what a copy of a key must merge to catch up with `record`. The copy has seen the writes in `context`.
+    """Returns what a copy that has seen `context` must merge to catch up with `record`.
 
-    For a large collection, the result is only the changes that the copy lacks, or b"" if it lacks none. The result is None if
-    the collection does not remember all these changes. Any smaller record is returned whole.
+    A small record is returned whole. A large collection gives the lacking changes, b"" for none, or None if it has forgotten
+    some.
     """
     flag = [LINEARIZABLE_DOT] * has_linearizable_flag(record)  # no context has it (V10)
     state = as_indexed(record)

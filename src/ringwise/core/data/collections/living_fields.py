@@ -42,11 +42,7 @@ class _State(FieldRows, Protocol):
 
 
 def living_names(state: _State, wall_ms: int) -> list[bytes]:
-    """Returns the names of all fields of a large collection that are neither removed nor expired at `wall_ms`. The names are
-    sorted by their hashes.
-
-    If the fields are many or hard to find, a command that calls this function pauses to let other tasks run (B6).
-    """
+    """Returns the names of the fields that exist at `wall_ms`, sorted by their hashes. Other work may run meanwhile (B6)."""
     index = state.expiries
     expiring = () if index is None else index.names_from(state.count_expired(wall_ms))
     lasting = _lasting_names(state, len(state.rows) - len(state.removed) - len(index or ()))
@@ -81,11 +77,7 @@ def _lasting_names(state: _State, count: int) -> list[bytes]:
 
 
 def _likely_names(kind: Kind, rows: Rows) -> Iterator[bytes]:
-    """Yields the names of the fields that probably exist and have no expiry. `rows` is the tree with the encoded versions of
-    each field.
-
-    The function only searches the bytes of the versions, and does not decode them. So it may be wrong.
-    """
+    """Yields the names of the fields that are probably lasting. It only searches the encoded rows, so it may be wrong."""
     removal = pack(kind.removal)
     for keys, values in slices.paced(rows.runs(0, rows.size), LEAVES_AT_ONCE):
         for key, row in zip(keys, values, strict=True):

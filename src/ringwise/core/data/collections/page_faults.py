@@ -21,20 +21,16 @@ def without_waiting[*Ts, T](work: Callable[[*Ts], T], *arguments: *Ts) -> T:
 
 
 class PageCold(BaseException):
-    """Aborts work that needs a page from the disk, but cannot wait, such as the merge of a peer's write.
-
-    The attribute `read` is a function that loads the page. A worker thread calls it, and the work then begins again.
-    """
+    """Aborts work that needs a page from the disk, but cannot wait. A worker calls `read`, and the work then begins again."""
 
     def __init__(self, read: Callable[[], object]) -> None:
         self.read = read
 
 
 class PageUnreadable(Exception):
-    """Says that a stored page of a large collection cannot be read.
+    """A stored page cannot be read. The store knows that already, so a catcher only gives up or begins again.
 
-    This error is no `Failure`, because a script or a MULTI would go on after a `Failure`. The store already knows that the
-    page is unreadable. So whoever catches the error only has to give up, or to begin again (`RecordLoader.recover`).
+    This is no `Failure`, because a script or a MULTI would go on after one.
     """
 
     def __init__(self, reason: str, head_key: bytes, is_lasting: bool) -> None:

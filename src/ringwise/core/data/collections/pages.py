@@ -30,8 +30,6 @@ _untrack: Callable[[object], None] = PYFUNCTYPE(None, py_object)(("PyObject_GC_U
 
 
 class Leaf(Struct, array_like=True, tag=0, gc=False, eq=False):
-    """Is a leaf page of a B+tree, with its keys and its values in two lists."""
-
     keys: list[bytes]  # ascending
     values: list[bytes]
     memory_bytes: int
@@ -40,8 +38,7 @@ class Leaf(Struct, array_like=True, tag=0, gc=False, eq=False):
 
     def __post_init__(self) -> None:
         """Hides the lists from Python's garbage collector, which would block the event loop while it visits every entry.
-
-        `gc=False` hides only the leaf itself. The lists contain only bytes, so they cannot be in a reference cycle.
+        `gc=False` hides only the leaf itself. Lists of bytes cannot be in a cycle.
         """
         # hot path
         _untrack(self.keys)
@@ -68,7 +65,7 @@ Child: TypeAlias = Leaf | Branch | Reference
 
 
 class Flushed(NamedTuple):
-    """Says what a flush has changed in the stored pages of a collection: which pages it has written, and which it has freed."""
+    """The pages of a collection that a flush has written, and those that it has freed."""
 
     snapshot: Snapshot  # the next one
     token: object  # in the pages that it has written
@@ -76,12 +73,9 @@ class Flushed(NamedTuple):
 
 
 class Snapshot:
-    """Is a handle on the stored B+tree pages of a collection, as they are between two flushes. The pages stay on the disk
-    while anybody holds this object.
+    """A handle on the stored pages of a collection between two flushes. They stay on the disk while anybody holds it.
 
-    A *reference* is the bytes that name a stored page. The *head* is the record under the collection's key, which has the
-    roots of its trees. This base class stands for a collection without stored pages. The subclass in storage/pages/ reads the
-    disk.
+    This base class stands for a collection without stored pages. The subclass in storage/pages/ reads the disk.
     """
 
     __slots__ = ("__weakref__", "flushed", "found_names")
@@ -92,36 +86,23 @@ class Snapshot:
         self.found_names: dict[str, list[bytes]] = {}
 
     def load(self, reference: Reference) -> Page:
-        """Returns the stored page with this reference. Raises PageUnreadable if it cannot be read.
-
-        This base class has no stored pages, so only subclasses implement the method.
-        """
+        """Returns a stored page. Raises PageUnreadable, as the other methods that load do."""
         raise AssertionError("a tree without stored pages has no references")
 
     def load_to_change(self, reference: Reference) -> Page:
-        """Returns a stored page that the caller is about to replace by a changed copy. Raises PageUnreadable if it cannot be
-        read.
-        """
+        """Returns a stored page that the caller is about to replace by a changed copy."""
         return self.load(reference)
 
     def load_many(self, references: list[Reference]) -> Iterable[Page]:
-        """Returns the stored pages with these references, which are neighbours in a tree.
-
-        The caller is a worker thread that reads each page once, for example to copy it to another node. So the pages need not
-        be cached.
-        """
+        """Returns neighbouring stored pages for a worker that reads each once, so they need not be cached."""
         return map(self.load, references)
 
     def load_encoded(self, references: list[Reference]) -> Iterator[bytes]:
-        """Yields the stored pages with these references as bytes, as `encode_page` makes them. Raises PageUnreadable if a
-        page cannot be read.
-        """
+        """Yields stored pages as `encode_page` makes them."""
         return map(encode_page, self.load_many(references))
 
     def generation_of(self, key: bytes) -> Any:
-        """Returns the `Generation`, the name under which this snapshot's pages are stored, if they belong to the head with
-        the storage key `key`. Otherwise it returns None.
-        """
+        """Returns the `Generation` of the pages if they belong to the head with this storage key, and otherwise None."""
         return None
 
     @property
@@ -130,18 +111,12 @@ class Snapshot:
         return False
 
     def ask_for_purge(self) -> bytes:
-        """Asks the node that stores the pages to remove the collection's deleted and expired members in the background.
-        Returns the storage key of the head.
-
-        This base class has no stored pages, so only subclasses implement the method.
-        """
+        """Asks the node to remove the collection's ended members in the background. Returns the storage key of its head."""
         raise AssertionError("no node has stored this tree")
 
 
 class SharedSnapshot(Snapshot):
-    """Is the `Snapshot`, the handle on stored pages, of a cached collection that several keys may use. A key that changes or
-    flushes the collection gets a new snapshot of its own.
-    """
+    """The snapshot of a cached collection that several keys may use. A key that changes or flushes it gets one of its own."""
 
     def __init__(self) -> None:
         self.found_names = {}
@@ -164,9 +139,7 @@ def hash_of_entries(keys: Iterable[bytes], values: Iterable[bytes]) -> int:
 
 
 def hash_of(child: Child) -> int:
-    """Returns the XOR of the hashes of all entries in or below a page, and caches it. The hash does not depend on where pages
-    begin and end.
-    """
+    """Returns the XOR of the hashes of all entries in or below a page, and caches it."""
     if isinstance(child, bytes):
         return int.from_bytes(child[NUMBER_BYTES:])
     if child.hash is not None:
@@ -194,9 +167,7 @@ def reference_to(page: Page, number: int) -> Reference:
 
 
 def as_lists(child: Child) -> Any:
-    """Converts a page to nested tuples and lists for msgpack. Children in memory are nested, and stored children stay
-    references.
-    """
+    """Converts a page and its children in memory to nested tuples and lists for msgpack."""
     if isinstance(child, bytes):
         return child
     if isinstance(child, Leaf):

@@ -42,9 +42,7 @@ _TAG = b"\x94\x02"  # with which msgpack begins an `AboutRanges`
 
 
 class KeyRange(NamedTuple):
-    """Describes the entries with low <= key < high in the B+tree of a node that compares its collection with a peer's. It has
-    the number of these entries, and their hash.
-    """
+    """The number and the hash of the reader's entries with low <= key < high."""
 
     low: bytes
     high: bytes | None  # None: up to the end
@@ -53,10 +51,7 @@ class KeyRange(NamedTuple):
 
 
 class AboutRanges(Struct, array_like=True, frozen=True, tag=2):
-    """Asks an owner of a large collection whether some key ranges of a B+tree differ from those of the asking node.
-
-    The first question leaves `state` empty. The owner then answers with everything of the collection but its members.
-    """
+    """Asks an owner whether some ranges of a tree differ. The first question has no `state`, and gets the owner's head."""
 
     state: bytes = b""  # the checksum of the owner's record in its first answer
     tree: int = 0
@@ -75,27 +70,20 @@ _decode_answer = msgpack.Decoder(_Answer).decode
 
 
 def ranges_in(question: bytes) -> AboutRanges | None:
-    """Decodes a peer's question whether some key ranges of a collection's B+tree differ. Returns None for any other kind of
-    question.
-    """
+    """Decodes a question about ranges, or returns None for any other kind of question."""
     return _decode_question(question[CHECKSUM_BYTES:]) if question.startswith(_TAG, CHECKSUM_BYTES) else None
 
 
 def is_worth_ranges(record: bytes) -> bool:
-    """Returns whether the record is a collection of at least FROM_BYTES, which owners compare range by range instead of
-    sending it whole.
-    """
+    """Returns whether the record is a collection so large that owners compare it by ranges instead of sending it whole."""
     state = collection_in(record)
     return state is not None and state.encoded_size >= FROM_BYTES
 
 
 def answer(record: bytes, question: AboutRanges) -> bytes:
-    """Encodes an owner's answer to a peer that asks whether some key ranges of a B+tree differ. `record` is the owner's large
-    collection.
+    """Encodes an owner's answer: for each range, whether it differs, or its entries. A long answer leaves out the last ranges.
 
-    For each range, the answer either says whether the range differs, or has the owner's entries in that range. A long answer
-    leaves out the last ranges. If the question is not about the owner's present state, the answer describes that state
-    instead. It then has everything but the members, and the size and the hash of each tree.
+    If the question is not about the present state, the answer has that state's head, and the size and the hash of each tree.
     """
     trees = _collection_of(record).trees
     if question.state == record[CHECKSUM] and 0 <= question.tree < len(trees):
@@ -132,12 +120,7 @@ def is_answer(record: bytes) -> bool:
 
 
 class Reconciliation:
-    """Builds a *mirror*, a local copy of another owner's collection. It asks that owner about the key ranges in which their
-    B+trees differ.
-
-    Between two answers, the caller may replace `trees` by equal trees, for example by trees whose pages it has written to the
-    disk.
-    """
+    """The reader's side, which builds the mirror. Between two answers, the caller may replace `trees` by equal, staged ones."""
 
     def __init__(self, like: bytes) -> None:
         """Starts the mirror from `like`, a record that probably shares many members with the owner's collection."""
@@ -156,10 +139,7 @@ class Reconciliation:
         return UNKNOWN + records.pack(AboutRanges(self.head[CHECKSUM], self._tree, self._waiting[:RANGES_MAX]))
 
     def take(self, record: bytes) -> None:
-        """Applies an answer of the owner to the mirror, and chooses the next ranges to ask about.
-
-        The answer's checksum must have been checked. Raises RecordDamaged if the answers do not add up to the owner's tree.
-        """
+        """Applies an answer whose checksum was checked. Raises RecordDamaged if the answers do not add up to the owner's tree."""
         answered = _decode_answer(memoryview(record)[COUNT_AT:])
         if answered.head:
             self._begin(answered)
@@ -172,7 +152,7 @@ class Reconciliation:
                 self._waiting = _parts(self.trees[self._tree], b"", None)
 
     def mirror(self) -> bytes:
-        """Returns the finished copy of the owner's record. Call it only when `is_done` is true."""
+        """Returns the finished copy of the owner's record."""
         state = _collection_of(self.head)
         trees = [kind.with_root(tree.root, tree.snapshot) for kind, tree in zip(state.trees, self.trees, strict=True)]
         return with_collection(self.head, with_trees(state, trees))
@@ -213,9 +193,7 @@ class Reconciliation:
 
 
 def _parts(tree: Tree, low: bytes, high: bytes | None) -> list[KeyRange]:
-    """Divides the tree's keys from `low` up to `high` into at most PARTS ranges of about equal size, each with its count and
-    hash.
-    """
+    """Divides the tree's keys from `low` up to `high` into at most PARTS ranges of about equal size."""
     upto = cache(partial(before, tree))
     start, end = upto(low)[0], upto(high)[0]
     ranks = sorted({start + part * (end - start) // PARTS for part in range(PARTS)} - {start})

@@ -20,33 +20,18 @@ from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE
 
 
 def are_left_to_purge(state: IndexedCollection, hidden: Set[str]) -> bool:
-    """Returns whether a write should leave the members of the content types `hidden` in the key, for a background task to
-    remove.
-
-    A type is hidden if the key also has a newer type. The write should leave the hidden members if they are many, and the
-    other members are many, too. In that case, neither the list of removals nor the new state would be small enough to send.
-    """
+    """Returns whether a write should leave the members of the `hidden` types to a purge, because both sides are large."""
     is_large = any(needs_purge(body.totals) for body in state.bodies if body.content_type in hidden)
     return is_large and is_worth_ranges(with_types(state, state.by_type.keys() - hidden))
 
 
 def flags_for(content_type: str) -> int:
-    """Returns the number that marks a content type whose members are to be removed in the background.
-
-    A write stores the number in the field `flags` of a *member tombstone*, a version that records a removal of members. The
-    number is the type's name, read as an integer. So it differs from the `flags` of other member tombstones, which are 0, 1
-    or a timestamp.
-    """
+    """Returns the flags of the member tombstone that asks for the purge of a type. Others have 0, 1 or a stamp."""
     return int.from_bytes(content_type.encode())
 
 
 def replaced_types(record: bytes) -> dict[str, Sibling]:
-    """Returns the content types of a key whose members wait to be removed in the background, because a write of another type
-    has replaced them.
-
-    The result maps each such type to the tombstone that asks for the removal. A later write of a replaced type cancels the
-    removal of that type.
-    """
+    """Returns the types that wait for a purge, each with its member tombstone. A later write of such a type cancels its purge."""
     if type(record) is not IndexedCollection:
         return {}
     return {
@@ -60,8 +45,6 @@ def replaced_types(record: bytes) -> dict[str, Sibling]:
 
 
 def hidden_bytes(record: bytes, shown: str) -> int:
-    """Returns the size in bytes of a large collection's members whose content type is not `shown`. These members do not count
-    towards the size limit of a collection.
-    """
+    """Returns the size of the members whose type is not `shown`. They do not count towards the size limit of a collection."""
     bodies = record.bodies if type(record) is IndexedCollection else ()
     return sum(body.totals.size for body in bodies if not shown.startswith(body.content_type))

@@ -38,11 +38,7 @@ def sort_key_of(entry: Sibling) -> SortKey:
 
 
 def sorted_in_runs[T: tuple[Any, ...]](items: Iterable[T]) -> Iterator[T]:
-    """Returns an iterator over the items in sorted order. It sorts them in small batches, and merges the batches lazily.
-
-    A worker thread uses this instead of `sorted`. One long sort would hold Python's global interpreter lock, and so would
-    block the event loop.
-    """
+    """Returns the items in sorted order. It sorts small runs, because one long sort in a worker would block the event loop."""
     left = iter(items)
     runs = []
     while run := sorted(islice(left, SORTED_AT_ONCE)):
@@ -57,7 +53,7 @@ def columns_of(entries: Iterable[tuple[bytes, bytes]]) -> tuple[list[bytes], lis
 
 
 class Rows(Tree, Mapping[bytes, Row]):
-    """Is an immutable tree that maps each member of a set, a hash or a sorted set to its versions, which are its *row*."""
+    """An immutable tree that maps each member of a set, a hash or a sorted set to its versions, which are its *row*."""
 
     __slots__ = ()
     hash_bytes: ClassVar[int] = 8  # in a key, before the name
@@ -105,20 +101,13 @@ class Rows(Tree, Mapping[bytes, Row]):
         return leaf.keys[at][self.hash_bytes :], decode_row(leaf.values[at])
 
     def with_row(self, name: bytes, row: Row) -> tuple[Self, Row]:
-        """Returns a pair: a new tree in which the member `name` has the versions `row`, and the member's previous versions.
-
-        An empty row removes the member.
-        """
+        """Returns the tree with this row for the member `name`, and its previous row. An empty row removes the member."""
         # hot path
         rows, old = self.swap(xxh3_64_digest(name) + name if self.hash_bytes else name, pack(row) if row else None)
         return rows, decode_row(old) if old else ()
 
     def with_rows(self, rows: Mapping[bytes, Row]) -> tuple[Self, dict[bytes, Row]]:
-        """Returns a pair: a new tree in which the members in `rows` have the given versions, and a dict of their previous
-        versions by name.
-
-        An empty row removes its member. The dict leaves out the members that had no versions.
-        """
+        """Returns the tree with these rows, and the previous rows of these members. An empty row removes its member."""
         # hot path
         replaced: dict[bytes, bytes] = {}
         values = [pack(row) if row else None for row in rows.values()]
@@ -128,9 +117,7 @@ class Rows(Tree, Mapping[bytes, Row]):
 
 
 class ListRows(Rows):
-    """Is the tree of a list or a stream. It maps each *sort key*, the sort key of an element, to the versions of that
-    element. The *entry* of a sort key is its newest version, which clients see.
-    """
+    """The rows of a list or a stream, by sort key. The *entry* of a row is its newest version, which clients see."""
 
     __slots__ = ()
     hash_bytes = 0
@@ -141,10 +128,7 @@ class ListRows(Rows):
         return entry_in(leaf.values[at])
 
     def entries(self, start: int, end: int, backwards: bool = False, having: bytes = b"") -> Iterator[Sibling]:
-        """Returns an iterator over the entries with start <= rank < end.
-
-        If `having` is given, entries whose values do not contain these bytes may be skipped.
-        """
+        """Returns the entries with start <= rank < end. Those whose values lack the bytes `having` may be skipped."""
         runs: Iterable[list[bytes]] = map(itemgetter(1), self.runs(start, end, backwards))
         if having:
             runs = (values for values in runs if having in b"".join(values))

@@ -26,7 +26,7 @@ def scored_entry(score: float, member: bytes) -> tuple[bytes, bytes]:
 
 
 class ScoreIndex(Tree, Sequence[ScoredMember]):
-    """Is a tree that gives the (score, member) pairs of a sorted set by rank."""
+    """A tree that gives the (score, member) pairs of a sorted set by rank."""
 
     __slots__ = ()
 

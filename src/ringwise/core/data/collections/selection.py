@@ -21,10 +21,7 @@ PROBES_SHARE = 8  # to list all members costs as much as to probe for this part 
 
 
 def _rows_of(members: Collection[bytes]) -> Rows | None:
-    """Returns the B+tree that stores `members`, if they belong to a large collection. Returns None for a small collection.
-
-    The tree may also have fields that were removed or have expired.
-    """
+    """Returns the tree of a large collection, which may also have removed and expired fields, or None for a small one."""
     rows = members.fields.by_name if isinstance(members, LazyMapping) else members
     return rows if isinstance(rows, Rows) else None
 
@@ -39,11 +36,9 @@ def has_absent_names(members: Collection[bytes]) -> bool:
 
 
 def by_hash(members: Collection[bytes], start: int, wanted: int) -> Iterator[tuple[int, bytes]]:
-    """Returns an iterator over (hash, name) of the members in ascending order, from the 64-bit hash `start` on. `SSCAN`,
-    `HSCAN` and `ZSCAN` use it. `wanted` is about how many members the caller will take.
+    """Returns (hash, name) of the members in ascending order from the hash `start` on, of which the caller takes about `wanted`.
 
-    The iterator may also yield removed or expired fields. It does not skip them, because any number of them can come before
-    the next member, so that skipping could take very long.
+    Removed or expired fields may come, too, because skipping any number of them could take very long.
     """
     if (rows := _rows_of(members)) is None:
         return iter(sorted((hashed, name) for name in members if (hashed := xxh3_64_intdigest(name)) >= start))
@@ -55,10 +50,8 @@ def by_hash(members: Collection[bytes], start: int, wanted: int) -> Iterator[tup
 
 
 def by_chance(members: Collection[bytes], count: int, rng: Random) -> list[bytes]:
-    """Returns `count` different random members, or all members if there are fewer.
-
-    A negative `count` asks for `-count` members, with repetitions allowed. If the call meets many expired fields, it pauses
-    to let other tasks run (B6).
+    """Returns up to `count` different random members, or `-count` with repetitions if `count` is negative. If the call meets
+    many expired fields, it pauses for other work (B6).
     """
     size = len(members)
     rows = _rows_of(members)

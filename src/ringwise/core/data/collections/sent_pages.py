@@ -27,11 +27,7 @@ from ringwise.core.data.collections.pages import (
 
 
 class Pages(Struct, array_like=True, gc=False):
-    """Has the next B+tree pages of a collection that is being sent in batches.
-
-    The collection's *head*, the record with the roots of its trees, follows the last page, in the same batch or in a later
-    one.
-    """
+    """The next pages of a collection that is being sent. Its head follows the last page, in the same batch or a later one."""
 
     key: bytes  # The head has this storage key.
     first: int  # The first of these pages has this number.
@@ -45,12 +41,7 @@ def check_pages(pages: Pages) -> None:
 
 
 def pages_and_head(key: bytes, record: bytes, state: IndexedCollection) -> Generator[Pages, None, bytes]:
-    """Yields the B+tree pages of the collection `state` for sending. Then it returns the collection's *head*, a record with
-    the causal context and the roots of the trees.
-
-    For a small collection, the function yields nothing, because the head has all pages. Raises PageUnreadable if a page
-    cannot be read.
-    """
+    """Yields the pages of a collection, and returns its head. A small one has all pages in its head. Raises PageUnreadable."""
     if is_inline(state):
         return encode_head(record, [tree.with_root(tree.in_memory(), tree.snapshot) for tree in state.trees], None)
     yield Pages(key, 0, [])
@@ -63,9 +54,7 @@ def pages_and_head(key: bytes, record: bytes, state: IndexedCollection) -> Gener
 
 
 def _pages_below(key: bytes, page: Page, snapshot: Snapshot, numbers: Iterator[int]) -> Generator[Pages, None, Page]:
-    """Yields all pages below `page`, numbered from `numbers`. Returns a copy of `page` that refers to its children by these
-    numbers.
-    """
+    """Yields all pages below `page`, and returns a copy of `page` that refers to its children by their new numbers."""
     if isinstance(page, Leaf):
         return page
     references = [child for child in page.children if isinstance(child, bytes)]
@@ -85,9 +74,7 @@ def _pages_below(key: bytes, page: Page, snapshot: Snapshot, numbers: Iterator[i
 
 
 def _numbered(key: bytes, content: bytes, child: Child, numbers: Iterator[int]) -> Generator[Pages, None, bytes]:
-    """Yields the encoded B+tree page `content` for sending, under the next number from `numbers`. Returns the bytes by which
-    the page's parent refers to it: that number and the page's hash.
-    """
+    """Yields an encoded page under the next number, and returns the reference to it."""
     number = next(numbers)
     yield Pages(key, number, [content])
     return number.to_bytes(NUMBER_BYTES) + hash_of(child).to_bytes(8)

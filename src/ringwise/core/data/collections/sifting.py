@@ -29,21 +29,17 @@ NOTES_MAX = 4  # of one state
 
 
 class Sieve(Protocol):
-    """Is a filter that selects, or *takes*, some versions of a collection. Equal sieves take the same versions."""
+    """A filter that selects, or *takes*, some versions of a collection. Equal sieves take the same versions."""
 
     def takes(self, version: Sibling) -> bool: ...
 
     def takes_all(self, progress: Progress, totals: Totals) -> bool | None:
-        """Returns True if the sieve takes all members of a collection, and False if it takes none. Returns None if only
-        reading the members can tell.
-
-        `progress` is the collection's causal context. `totals` has bounds on its timestamps.
-        """
+        """Returns True if the sieve takes all members of a collection, False if none, and None if only the members can tell."""
         ...
 
 
 class Seen(Struct, frozen=True):
-    """Is a filter that selects the versions that a causal context has seen."""
+    """The sieve that takes the versions which a context has seen."""
 
     context: Progress
 
@@ -63,36 +59,28 @@ class Seen(Struct, frozen=True):
 
 
 class Sifted(NamedTuple):
-    """Has the smaller of the two groups into which a filter has divided a collection: the selected versions, or the remaining
-    versions.
-    """
+    """The smaller side of a collection: the versions that a sieve takes, or those that it leaves."""
 
     few: list[Sibling]
     are_left: bool  # True if `few` are the versions that the sieve leaves, False if it takes them
 
 
 class LargeSides(NamedTuple):
-    """Says that the versions of a collection that a filter selects, and the remaining versions, are both too many to keep in
-    memory.
-    """
+    """Says that the versions which a sieve takes, and those that it leaves, are both too many for memory."""
 
     fewer_are_left: bool
     some_left: list[Sibling]
 
 
 class AllPagesNeeded(PageCold):
-    """Aborts work that cannot wait, but would have to read all pages of a collection.
-
-    Unlike in a plain `PageCold`, the function `read` loads nothing. A read of all pages would hold up other work that waits
-    for single pages.
+    """Aborts work that cannot wait, but would have to read all pages of a collection. Its `read` loads nothing, because that
+    would hold up other work that waits for single pages.
     """
 
 
 class _Noted(Totals, dict=True, gc=True):
-    """Is a `Totals` that also caches which versions of its collection some filters have selected.
-
-    The cache is kept here because a state keeps its `Totals` through flushes. Later states can also find it, in their history
-    of recent changes.
+    """Totals that also cache what some sieves have found. They last through flushes, and later states have them in their
+    revisions.
     """
 
     @property
@@ -107,12 +95,7 @@ class _Noted(Totals, dict=True, gc=True):
 
 
 def sift(state: IndexedCollection, sieve: Sieve) -> Sifted:
-    """Divides the versions of a collection's members into two groups: those that the filter `sieve` selects, and the rest.
-    Returns one group, usually the smaller, and says which group that is.
-
-    The function reads all pages, unless the answer follows from `state.totals`, or from an earlier result and the changes
-    since. So it may raise PageCold or PageUnreadable.
-    """
+    """Returns one side of the collection's members, usually the smaller. It may raise PageCold or PageUnreadable."""
     if (found := _known(sieve, state.progress, state.totals)) is not None:
         return found
     sides = _by_revisions(state, sieve) or _by_pages(state, sieve)
@@ -132,21 +115,15 @@ def needs_purge(totals: Totals) -> bool:
 
 
 def may_have_two_large_sides(state: IndexedCollection, sieve: Sieve) -> bool:
-    """Returns whether the versions that the filter `sieve` selects in a collection, and the remaining versions, may both be
-    too many for memory. It reads no page.
-    """
+    """Returns whether both sides of the sieve may be too large for memory. It reads no page."""
     if memory_of(state.totals) <= 2 * FEW_BYTES:
         return False
     return all(_known(sieve, each.progress, each.totals) is None for each in (state, *state.revisions))
 
 
 def large_sides(state: IndexedCollection, sieve: Sieve) -> LargeSides | None:
-    """Checks whether the versions that the filter `sieve` selects in a collection, and the remaining versions, are both too
-    many for memory.
-
-    If so, the result says which group is smaller, and has a sample of the remaining versions. Otherwise the result is None.
-    The function caches what it has found, so that `sift` need not read the pages again. It may raise PageCold or
-    PageUnreadable.
+    """Returns the smaller side and a sample of what is left if both sides are too large for memory, and otherwise None. It
+    caches what it finds for `sift`, and may raise PageCold or PageUnreadable.
     """
     if not may_have_two_large_sides(state, sieve):
         return None
@@ -175,18 +152,12 @@ def _note(state: IndexedCollection, sieve: Sieve, found: Sifted) -> Sifted:
 
 
 def all_versions(state: IndexedCollection) -> Iterator[Sibling]:
-    """Returns an iterator over the versions of all members, of any type. Raises AllPagesNeeded if they are many, and the
-    caller must not wait.
-    """
+    """Returns the versions of all members, of any type. Raises AllPagesNeeded if they are many, and the caller must not wait."""
     return chain.from_iterable(in_one_pass(state.all_rows(), state.count_rows()))
 
 
 def in_one_pass[T](rows: Iterable[T], count: int) -> Iterable[T]:
-    """Wraps the iterable `rows`, so that a loop over it pauses from time to time to let other tasks run (B6). `count` is the
-    number of rows.
-
-    Raises AllPagesNeeded if the rows are many, and the caller must not pause. The loop would then block the event loop.
-    """
+    """Returns the rows for a loop that pauses for other work (B6). Raises AllPagesNeeded as `all_versions` does."""
     if count > slices.PACED_AT_ONCE and not may_wait.get():
         raise AllPagesNeeded(lambda: None)
     return slices.paced(rows)

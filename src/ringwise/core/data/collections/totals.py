@@ -17,11 +17,7 @@ _NEVER = (1 << 64) - 1  # above any stamp
 
 
 class Totals(msgspec.Struct, gc=False):
-    """Has sums and bounds over all versions of a collection, such as their size and their greatest timestamp. For a hash, it
-    also has the first and the last expiry of its fields.
-
-    A write updates the totals without reading the versions that it does not change.
-    """
+    """Sums and bounds over all versions of a collection. A write updates them without reading the versions that it keeps."""
 
     hash: int = 0  # XOR of the hashes of all versions
     size: int = 0  # of all versions as bytes
@@ -80,9 +76,7 @@ class Totals(msgspec.Struct, gc=False):
         )
 
     def plus(self, other: Totals) -> Totals:
-        """Returns the totals over the versions of both `self` and `other`. The first and the last expiry come from `self`
-        alone.
-        """
+        """Returns the totals over the versions of both. The first and the last expiry come from `self` alone."""
         return Totals(
             self.hash ^ other.hash,
             self.size + other.size,

@@ -54,11 +54,7 @@ _keys_of = attrgetter("keys")
 
 
 class Tree:
-    """Is an immutable B+tree from bytes to bytes. A change returns a new tree. Subclasses say what the keys and values mean.
-
-    The *rank* of an entry is its index in the order of the keys. A page is either in memory or on the disk. The tree reads
-    pages from the disk through its `snapshot`.
-    """
+    """A change returns a new tree, and subclasses say what keys and values mean. An entry's *rank* is its index by key."""
 
     __slots__ = ("__weakref__", "memory_bytes", "root", "size", "snapshot")
 
@@ -142,9 +138,8 @@ class Tree:
             yield leaf.keys[part], leaf.values[part]
 
     def leaves(self, start: int, end: int, below: Page | None = None) -> Iterator[Leaf]:
-        """Yields the entries with start <= rank < end as leaves. `below` is the page at which to begin, by default the root.
-
-        The method loads the children of a branch together, which is faster for a caller that copies many entries.
+        """Yields the entries with start <= rank < end as leaves, from the root or from the page `below`. It loads the children
+        of a branch together, which is faster for a caller that copies many entries.
         """
         page = below or self.root
         if isinstance(page, Branch):
@@ -157,9 +152,7 @@ class Tree:
             yield page if len(keys) == len(page.keys) else leaf_of(keys, page.values[part])
 
     def in_memory(self, below: Page | None = None) -> Page:
-        """Returns the root, or the page `below`, with all pages under it loaded into memory. It may read the disk, so it
-        should run in a worker thread.
-        """
+        """Returns the root, or the page `below`, with all pages under it loaded. A worker thread should call it."""
         page = below or self.root
         if isinstance(page, Leaf):
             return page
@@ -180,10 +173,7 @@ class Tree:
     # -- changes
 
     def swap(self, key: bytes, value: bytes | None) -> tuple[Self, bytes | None]:
-        """Returns a pair: a new tree in which `key` has this value, and the key's previous value or None.
-
-        If `value` is None, the key is removed.
-        """
+        """Returns the tree with this value for `key`, and the previous value or None. A `value` of None removes the key."""
         # hot path
         page: Any = self.root
         path: Any = None  # a linked list of branches, the lowest first
@@ -243,28 +233,22 @@ class Tree:
         return after, old
 
     def with_entries(self, entries: Mapping[bytes, bytes | None], replaced: dict[bytes, bytes] | None = None) -> Self:
-        """Returns a new tree with these entries set. A value of None removes its key.
-
-        The previous entries of these keys are put into `replaced`. Each page is copied only once.
-        """
+        """Returns the tree with these entries, of which None removes its key, and puts the previous ones into `replaced`."""
         change = _Change(self, entries, {} if replaced is None else replaced)
         root = _root_of(change.below(self.root, sorted(entries)))
         return type(self)(root, count_of(root), self.memory_bytes + change.growth, self.snapshot)
 
     def extended(self, leaves: list[Leaf]) -> Self:
-        """Returns the tree with these new leaves at its end. The keys of the leaves must ascend, and must be greater than all
-        keys of the tree.
-        """
+        """Returns the tree with these leaves at its end. Their keys must ascend, and be greater than all keys of the tree."""
         change = _Change(self, {}, {})
         root = _root_of(change.behind(self.root, leaves))
         return type(self)(root, count_of(root), self.memory_bytes + change.growth, self.snapshot)
 
     def after(self, flushed: Flushed) -> Self:
-        """Returns a tree with the same entries that reads the disk as the flush `flushed` has left it. The result no longer
-        keeps the pages in memory that the flush has written.
+        """Returns an equal tree that reads the disk as a flush has left it, and no longer keeps the written pages in memory.
 
-        The flush may have stored a tree from which this tree does not descend, and may have freed pages that this tree still
-        needs. Such pages are read into memory.
+        The flush may have stored a tree from which this one does not descend. Freed pages that this one needs are read into
+        memory.
         """
         return self.with_root(self._page_after(self.root, flushed), flushed.snapshot)
 
@@ -282,9 +266,7 @@ class Tree:
 
 
 class _Change:
-    """Applies one change of many entries to an immutable B+tree. It copies each page on the paths from the root to these
-    entries.
-    """
+    """Applies one change of many entries, and copies each page on the paths to them once."""
 
     __slots__ = ("_entries", "_replaced", "_tree", "growth")
 
@@ -295,9 +277,7 @@ class _Change:
         self.growth = 0  # of memory, in bytes
 
     def below(self, page: Child, changed: list[bytes]) -> _Pages:
-        """Applies the changes of the sorted keys `changed` to the subtree at `page`. Returns a pair: the separator keys
-        between the pages that replace `page`, and these pages.
-        """
+        """Changes the sorted keys `changed` below `page`, and returns the pages that replace it."""
         if isinstance(page, bytes):
             page = self._tree.snapshot.load_to_change(page)
             self.growth += page.memory_bytes
@@ -323,9 +303,7 @@ class _Change:
         return ([], [after]) if keys is page.keys else _split_branch(after, page is self._tree.root)
 
     def behind(self, page: Child, leaves: list[Leaf]) -> _Pages:
-        """Appends leaves to the subtree at `page`, which is the last page of its level. Returns a pair: the separator keys
-        between the pages that replace `page`, and these pages.
-        """
+        """Appends leaves below `page`, which is the last of its level, and returns the pages that replace it."""
         if isinstance(page, bytes):
             page = self._tree.snapshot.load_to_change(page)
             self.growth += page.memory_bytes
@@ -361,12 +339,7 @@ class _Change:
 
 
 def _hash_of_change(key: bytes, old: bytes | None, new: bytes | None) -> int:
-    """Returns the number to XOR into a leaf's hash when the value of `key` changes from `old` to `new`. None means that the
-    key is absent.
-
-    This update keeps the leaf's hash current. So a flush, which stores that hash, need not hash all entries of the leaf
-    again.
-    """
+    """Returns what to XOR into a leaf's hash when the value of `key` changes, so that a flush need not hash the leaf again."""
     # hot path
     return (0 if old is None else xxh3_64_intdigest(key + old)) ^ (0 if new is None else xxh3_64_intdigest(key + new))
 
@@ -387,9 +360,7 @@ def _split_leaf(leaf: Leaf) -> _Pages:
 
 
 def divided(leaf: Leaf) -> list[Leaf]:
-    """Divides a B+tree leaf of any size into leaves of about equal size that keep to the size limit. For an empty leaf, it
-    returns an empty list.
-    """
+    """Divides a leaf of any size into leaves of about equal size that keep to the limit. An empty leaf gives none."""
     keys, values = leaf.keys, leaf.values
     if leaf.memory_bytes <= (LEAF_BYTES_MAX // 2 if len(keys) > FEW_ENTRIES else LEAF_BYTES_MAX):
         return [leaf] if keys else []

@@ -16,9 +16,6 @@ from ringwise.core.data.types import or_set as sets
 
 
 def with_linearizable_flag(record: bytes) -> bytes:
-    """Returns the record with a mark in its causal context that makes the key linearizable. Only an update on which the
-    owners agree may add that mark.
-    """
     if has_linearizable_flag(record):
         return record
     if (indexed := as_indexed(record)) is not None:
@@ -33,11 +30,8 @@ def with_linearizable_flag(record: bytes) -> bytes:
 
 
 def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
-    """Returns a copy of a linearizable key's record for reading, in which the key does not expire up to `until_ms`.
-
-    A linearizable key expires only when its owners agree that it has expired (V10). So a command must still see the value,
-    even if the clock of its node is ahead. A hash field counts as expired only if the owners have agreed that its time has
-    passed.
+    """Returns a copy of the record for reading, in which the key does not expire up to `until_ms`, and its fields expire only as
+    agreed. So a command still sees the value if the clock of its node is ahead.
     """
     record = with_agreed_fields(record)
     if has_no_expiry(record) or visible_version(head_of(record), until_ms) is not None:
@@ -57,11 +51,6 @@ def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
 
 
 def with_agreed_fields(record: bytes) -> bytes:
-    """Returns a copy of a linearizable key's record for reading, in which the clock does not decide which hash fields have
-    expired.
-
-    The record stores the time up to which its owners have agreed on expiries, and that time decides instead. A record without
-    expiring fields is returned unchanged.
-    """
+    """Returns a copy of a hash for reading, whose fields expire by the agreed time that it stores, and not by the clock."""
     expiring = expiring_hash(record) if record and record[FORM_AT] == ROWS else None
     return record if expiring is None else with_fields_at(expiring, sets.agreed_time(expiring.others))

@@ -24,10 +24,7 @@ def context_of_version(record: bytes, version: Sibling) -> Context:
 
 
 def _has_many_members(record: bytes) -> bool:
-    """Returns whether the record is a collection that is so large that its members are stored in separate pages.
-
-    A client's causal context for one version of such a key cannot list each member as unseen, because it would be too long.
-    """
+    """Returns whether the record is a collection with too many members for a context to list each as unseen."""
     return (state := collection_in(record)) is not None and not is_inline(state)
 
 
@@ -44,9 +41,8 @@ def unseen_dots(context: Context, record: bytes) -> int:
 
 
 def is_overtaken(context: Context, record: bytes) -> bool:
-    """Returns whether the key was written or deleted since the client read `context`, as far as the record shows.
-
-    If there is no record, but the context has seen a write, then the key was deleted and its tombstone was collected (V8).
+    """Returns whether the key was written or deleted since the client read `context`, as far as the record shows. If there is no
+    record, but the context has seen a write, the key was deleted and its tombstone was collected (V8).
     """
     if record and record != ONLY_LINEARIZABLE_FLAG:
         return unseen_dots(context, record) > 0
@@ -61,10 +57,8 @@ def context_with_record(context: Context, record: bytes) -> Context:
 
 
 def context_with_version(context: Context, version: Sibling, record: bytes) -> Context:
-    """Returns a client's causal context extended so that it has seen `version`.
-
-    The result also covers the earlier writes of the same writer (`version.actor`), except those whose versions `record` still
-    has. If the record has very many members, only `version` is added.
+    """Returns a client's context extended by `version`, and by the earlier writes of its actor that `record` no longer has. If
+    the record has very many members, only `version` is added.
     """
     if _has_many_members(record):
         return context_with_versions(context, [version])

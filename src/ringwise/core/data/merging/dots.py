@@ -64,10 +64,7 @@ _actor_of = attrgetter("actor")
 class DotSource:
     """Issues the dots of one node, and makes the records of its writes.
 
-    A *dot* is the unique id of a version: an actor and a counter. An *actor* is a name under which the node writes, as in a
-    version vector. It consists of the node's id, its incarnation and a serial number, the *epoch*. The *incarnation* changes
-    when the node may have lost records. After a clean stop, the next start continues with `prefix` and `next_epoch`. A
-    *stamp* is the timestamp of a version.
+    After a clean stop, the next start continues with `prefix` and `next_epoch`.
     """
 
     __slots__ = ("next_epoch", "prefix", "retired")
@@ -79,11 +76,9 @@ class DotSource:
         self.retired = bytearray()  # a bit for each key epoch that was in a dropped record
 
     def retire(self, record: bytes) -> None:
-        """Makes sure that this node never again writes as one of its actors in `record`. The node calls this when it drops
-        that record.
+        """Makes sure that this node never again writes as one of its actors in `record`, which it is about to drop.
 
-        A client may later send an old context that has a smaller counter of such an actor. If the node counted on from that
-        counter, it would issue a dot twice (V2).
+        A client may later send an old context with such an actor. If the node counted on from there, it would issue a dot twice.
         """
         if type(record) is bytes and self.prefix not in record:  # as in most records
             return
@@ -103,11 +98,7 @@ class DotSource:
 
     @property
     def next_actor(self) -> bytes:
-        """Returns the next new actor of this node, without using it up.
-
-        All actors that this incarnation has used so far are smaller than the result. None of its future new actors is
-        smaller.
-        """
+        """Returns the next new actor without using it up. All earlier actors of this incarnation are smaller."""
         return self.prefix + self.next_epoch.to_bytes(6)
 
     def single_use_actor(self) -> bytes:
@@ -120,21 +111,14 @@ class DotSource:
         return epoch >> 3 < len(self.retired) and bool(self.retired[epoch >> 3] >> (epoch & 7) & 1)
 
     def renew(self, incarnation: bytes) -> None:
-        """Switches to a new incarnation, so that all further dots have new actors.
-
-        The node does so when it has lost records, because it can then no longer tell which dots it has issued (V2).
-        """
+        """Switches to a new incarnation, when the node has lost records and cannot tell which dots it has issued."""
         assert len(incarnation) == 4
         self.prefix = self.prefix[:6] + incarnation
         self.next_epoch = 1
         self.retired.clear()
 
     def put(self, old: bytes, value: bytes, stamp: int, expiry_ms: int = 0) -> bytes:
-        """Returns the record after a plain `SET` of `value`, which gets a new dot and replaces all versions in the record
-        `old`.
-
-        The new version gets `stamp`, or a greater stamp if that is needed to exceed the stamps in `old`.
-        """
+        """Returns the record after a plain `SET`, which replaces all versions of `old`. It raises `stamp` above theirs."""
         # hot path
         if len(value) >= LONG_BYTES:
             old = records.without_long_values(old) if len(old) >= LONG_BYTES else old
@@ -216,10 +200,7 @@ class DotSource:
         return xxh3_64_digest(body) + body
 
     def write(self, old: bytes, write: Write, stamp: int) -> bytes:
-        """Returns the record `old` after a write of one new version.
-
-        The version replaces the versions that `write.context` has seen, or all versions if the context is None.
-        """
+        """Returns the record `old` after a write of one new version."""
         if write.tombstone and write.context is None and not write.derived:
             return self.replace_one(
                 old, write.content_type, write.value, None, stamp, write.flags, write.expiry_ms, True
@@ -242,12 +223,7 @@ class DotSource:
         expiry_ms: int = 0,
         tombstone: bool = False,
     ) -> bytes:
-        """Returns the record `old` with one new version in place of the versions `replaced`. If `replaced` is None, all
-        versions are replaced.
-
-        The new version is a tombstone, an increment of a counter, or an expiry. `role` is its content type. The result equals
-        that of `replace`, but this method is quicker for a record that is no collection.
-        """
+        """Does as `replace` for one new tombstone, increment or expiry, and is quicker if `old` is no collection."""
         # hot path
         if not old and stamp:
             actor = self._new_actor()
@@ -292,11 +268,9 @@ class DotSource:
         expiry_ms: int = 0,
         tombstone: bool = False,
     ) -> bytes:
-        """Returns the record `old` with new versions in place of the versions `replaced`. If `replaced` is None, all versions
-        are replaced.
+        """Returns the record `old` with new versions in place of its versions `replaced`, or of all if that is None.
 
-        `new` has the content type and the value of each new version. The versions `replaced` must come from `old`. The result
-        equals that of `write_each` with a context of just these versions, but this method need not build that context.
+        `new` has the content type and the value of each. The result equals that of `write_each`, but no context is built.
         """
         # hot path
         if (indexed := as_indexed(old)) is not None:
@@ -346,9 +320,7 @@ class DotSource:
         expiry_ms: int,
         tombstone: bool,
     ) -> bytes:
-        """Returns a large collection with the versions `new` in place of the versions `replaced`, or of all versions if that
-        is None.
-        """
+        """Does as `replace` for a large collection."""
         # hot path
         for each in replaced or ():
             if type(each) is Bulk:
@@ -376,12 +348,8 @@ class DotSource:
         expiry_ms: int,
         tombstone: bool,
     ) -> bytes:
-        """Returns the large collection `old` with the versions `new` in place of `replaced`, which includes `Bulk`
-        placeholders.
-
-        Each placeholder stands for many members, which are removed together (ended_members.py). If the write replaces a
-        content type with very many members, these members are only hidden. A background task removes them later
-        (replaced_types.py).
+        """Does as `replace` if `replaced` has placeholders for many members (ended_members.py). A replaced type with very many
+        members is only hidden, and a purge removes it later (replaced_types.py).
         """
         bulks = [each for each in replaced if type(each) is Bulk]
         single = [each for each in replaced if type(each) is not Bulk]
@@ -407,9 +375,8 @@ class DotSource:
     ) -> bytes:
         """Returns the record `old` after a write of several versions, which share one stamp and get a new dot each.
 
-        `new` has the content type and the value of each new version. The new versions replace the versions that `context` has
-        seen, or all versions if `context` is None. They get `stamp`, or a greater stamp if that is needed to exceed the
-        stamps of the context and of the record. With `derived`, their stamp only has to exceed that of the context.
+        `new` has the content type and the value of each. They replace the versions that `context` has seen, or all if it is
+        None. `stamp` is raised above the stamps of the context and, unless the write is `derived`, of the record.
         """
         state = as_indexed(old) or records.unpack(old)
         if old or context:
@@ -433,9 +400,7 @@ class DotSource:
         return indexed_collection.encode(Record(*dots.lists(), kept + siblings, state.world, state.partial), missing)
 
     def last_actor(self, record: bytes) -> bytes:
-        """Returns the actor under which this node will make its next write of the record, or b"" if that write needs a new
-        actor.
-        """
+        """Returns the actor of this node's next write of the record, or b"" if that write needs a new actor."""
         if type(record) is IndexedCollection and not record.progress.cloud:
             return self._last_dot(record.progress.vector.items())[0]
         state = (record and record[FORM_AT] >= ROWS and as_indexed(record)) or records.unpack(record)
@@ -444,11 +409,7 @@ class DotSource:
         return self._last_dot(DotSet(state).last_counters(self.prefix).items())[0]
 
     def _last_dot(self, counters: Iterable[Dot]) -> Dot:
-        """Returns the dot from which this node can count on, or (b"", 0) if there is none.
-
-        `counters` has the last dot of each actor in a record. The result is the greatest usable dot among them. A dot is
-        usable if its actor belongs to this incarnation, has counters left, and was not given up (`retire`).
-        """
+        """Returns the greatest of a record's last dots from which this node can count on, or (b"", 0) if there is none."""
         found = b"", 0
         for dot in counters:
             is_own = dot[0].startswith(self.prefix) and dot[1] < COUNTER_MAX
@@ -457,12 +418,7 @@ class DotSource:
         return found
 
     def _next_dot(self, record: DotSet, client: DotSet) -> Dot:
-        """Returns the dot for this node's next write of a key. `record` has the dots that the key's record has seen, and
-        `client` has those of the client's context.
-
-        The result follows this node's last dot in `record`. It is the first dot of a new actor instead if `record` has no
-        usable dot of this node, or if the client has seen a later dot of this node than the record has (V2).
-        """
+        """Returns the dot for this node's next write, given the dots that the record and the client have seen."""
         own = record.last_counters(self.prefix)
         intact = not (client.vector or client.cloud) or all(
             counter <= own.get(actor, 0) for actor, counter in client.last_counters(self.prefix).items()

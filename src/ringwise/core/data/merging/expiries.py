@@ -16,28 +16,22 @@ _OF_EXPIRING = records.pack(maps.FIELD_EXPIRY)
 
 
 def has_no_expiry(record: bytes) -> bool:
-    """Returns True if the record is empty or has the encoding PLAIN, which cannot hold an expiry. False means only that the
-    record may have an expiry.
-    """
+    """Returns True if the record is empty or plain. False means only that it may have an expiry."""
     # hot path
     return not record or record[FORM_AT] == PLAIN
 
 
 def expiry_versions(record: bytes) -> list[Sibling]:
-    """Returns the versions that `EXPIRE` or `PERSIST` has added to the record. Each holds an expiry
-    (core/data/types/counter.py).
-    """
+    """Returns the versions that `EXPIRE` or `PERSIST` has added to the record."""
     if has_no_expiry(record):
         return []
     return [sibling for sibling in living_versions(record) if sibling.content_type == counters.EXPIRY]
 
 
 def collection_origin(record: bytes, wall_ms: int) -> int:
-    """Returns the *origin* to store with a new expiry of a collection, or 0 if the key has no collection and no HyperLogLog.
+    """Returns the origin (types/or_set.py) to store with a new expiry, or 0 if the key has no collection or HyperLogLog.
 
-    The origin is the timestamp of the last write before the collection's first `EXPIRE`. It tells this collection from
-    earlier collections under the same key. Without it, the new expiry could postpone the expiry of an earlier collection, and
-    so bring back that collection's members (V7).
+    Without it, the new expiry could postpone that of an earlier collection under the same key, and bring back its members.
     """
     indexed = as_indexed(record)
     living = records.unpack(head_of(record)).siblings if indexed is None else indexed.others
@@ -62,9 +56,7 @@ def expired_siblings(record: bytes, wall_ms: int) -> list[Sibling]:
 
 
 def expiring_hash(record: bytes) -> IndexedCollection | None:
-    """Returns the record's hash in indexed form if one of its fields has an expiry, and otherwise None. The hash may have any
-    size.
-    """
+    """Returns the record's hash, of any size, with an index if one of its fields has an expiry, and otherwise None."""
     record = records.state_of(record)
     if not record or record[FORM_AT] != ROWS or (type(record) is bytes and _OF_EXPIRING not in record):
         return None
@@ -73,9 +65,7 @@ def expiring_hash(record: bytes) -> IndexedCollection | None:
 
 
 def with_fields_at(state: IndexedCollection, wall_ms: int) -> IndexedCollection:
-    """Returns a copy of a hash for reading, in which the expiry of fields is always judged at `wall_ms`, whatever time a
-    reader passes.
-    """
+    """Returns a copy of a hash for reading, whose fields expire as at `wall_ms`, whatever time a reader passes."""
     same = indexed_collection.copy_of(state)
     same.fields_ms = wall_ms
     return same

@@ -25,7 +25,7 @@ class Expired(Enum):
 
 
 class Expiries(NamedTuple):
-    """Describes the last expiry of a record before some time, and the next expiry after that time."""
+    """The last expiry of a record before some time, and the next one after it."""
 
     last_ms: int = 0  # 0: none has passed
     what: Expired = Expired.KEY
@@ -33,11 +33,7 @@ class Expiries(NamedTuple):
 
 
 def expiries_around(record: bytes, wall_ms: int) -> Expiries:
-    """Returns the expiries of a key and of its hash fields that are nearest to `wall_ms`.
-
-    The result has the time of the last expiry up to `wall_ms`, what expired at that time, and the time of the next expiry.
-    Raises PageUnreadable if a page of the hash cannot be read.
-    """
+    """Returns the expiries of a key and of its fields that are nearest to `wall_ms`. Raises PageUnreadable."""
     life = lifetime(record)
     ends_ms = life.ends_ms
     state = expiries.expiring_hash(record) if life.fields_ms < NEVER else None
@@ -51,10 +47,7 @@ def expiries_around(record: bytes, wall_ms: int) -> Expiries:
 
 
 def field_expires_between(record: bytes, after_ms: int, until_ms: int) -> bool:
-    """Returns whether a field of the record's hash expires after `after_ms`, and no later than `until_ms`.
-
-    It also returns True if a page cannot be read.
-    """
+    """Returns whether a field expires after `after_ms` and no later than `until_ms`, or a page cannot be read."""
     state = expiries.expiring_hash(record)
     try:
         return state is not None and state.count_expired(until_ms) > state.count_expired(after_ms)
@@ -63,11 +56,8 @@ def field_expires_between(record: bytes, after_ms: int, until_ms: int) -> bool:
 
 
 def revives_field(before: bytes, after: bytes, then_ms: int, now_ms: int) -> bool:
-    """Returns whether a change from the record `before` to the record `after` would bring back a hash field that has expired
-    while the change was under way.
-
-    The change began at `then_ms`, and ends at `now_ms`. If many fields have expired in between, the call pauses to let other
-    tasks run (B6).
+    """Returns whether a change that began at `then_ms` and ends at `now_ms` would bring back a field that has expired meanwhile.
+    If many have, the call pauses for other work (B6).
     """
     state = expiries.expiring_hash(before)
     if state is None or state.expiries is None:
@@ -82,21 +72,15 @@ def revives_field(before: bytes, after: bytes, then_ms: int, now_ms: int) -> boo
 
 
 def needs_agreement(state: bytes, certain_ms: int) -> bool:
-    """Returns whether the owners of a linearizable hash have yet to agree that a field has expired.
-
-    The hash `state` records the time up to which its owners have agreed on expiries. The result is True if a field expires
-    after that time, and no later than `certain_ms`.
-    """
+    """Returns whether a field of a linearizable hash expires after its agreed time, and no later than `certain_ms`."""
     expiring = expiries.expiring_hash(state)
     return expiring is not None and field_expires_between(expiring, agreed_time(expiring.others), certain_ms)
 
 
 def with_agreed_time(state: bytes, certain_ms: int, dots: DotSource) -> bytes:
-    """Returns the linearizable hash `state` after a write that declares all fields gone that expire by `certain_ms`. The
-    owners have to agree on that write.
+    """Returns a linearizable hash after a write that ends all fields which expire by `certain_ms`.
 
-    The write stores the time in one tombstone, however many fields expire. It comes from no client, so its timestamp is only
-    just above the other timestamps of the hash.
+    One member tombstone stores that time. No client has written it, so its stamp is only just above the others.
     """
     tombstones = [each for each in versions.living_versions(state) if each.content_type == MEMBER_TOMBSTONE]
     return dots.replace(state, [(MEMBER_TOMBSTONE, tombstone_value(tombstones, agreed_ms=certain_ms))], tombstones, 0)

@@ -9,10 +9,10 @@ from ringwise.core.data.record import EXCERPT, FORM_AT, GENERAL, PLAIN, head_of
 
 
 def is_hit(record: bytes, reply: object, of_absent_keys: Container[object], wall_ms: int) -> bool:
-    """Returns whether a read command has found its key. `record` is the key's record, and `reply` is the command's reply.
+    """Returns whether a read command that has answered with `reply` has found its key.
 
-    `of_absent_keys` has the replies that a command may give for an absent key. For a collection, any other reply proves that
-    the key exists. This shortcut saves a check of the record, which would cost as much as the command.
+    For a collection, any reply that is not in `of_absent_keys` proves that. A look at the record would cost as much as the
+    command.
     """
     # hot path
     if record and (record[FORM_AT] in (PLAIN, EXCERPT) or (record[FORM_AT] != GENERAL and reply not in of_absent_keys)):

@@ -10,18 +10,13 @@ from ringwise.core.data.types import counter as counters
 
 
 def with_contributions(version: Sibling, record: bytes) -> tuple[Sibling, list[Sibling]]:
-    """Applies to a value `version` the increments and the expiry that `record` has for it (V9).
-
-    Returns a pair: the resulting version, and the versions of the record from which it was made.
-    """
+    """Returns `version` with the increments and the expiry that `record` has for it, and the versions that store these."""
     return counters.with_contributions(version, living_versions(record))
 
 
 def with_session_version(record: bytes, version: Sibling, covered: collection_changes.Covered) -> bytes:
-    """Returns the record with `version` in place of the versions `covered`.
-
-    Unlike in other writes, the version already has its id. A client's session has chosen that id, so that a retry does not
-    count twice (V9).
+    """Returns the record with `version` in place of the versions `covered`. Unlike in other writes, the version has its dot
+    already: a client's session has chosen it, so that a retry does not count twice.
     """
     if (indexed := as_indexed(record)) is not None and ended_members.Bulk.of(indexed).dot not in covered.cloud:
         return collection_changes.after_write(indexed, [version], covered, merge_states)
@@ -36,7 +31,5 @@ def with_session_version(record: bytes, version: Sibling, covered: collection_ch
 
 
 def last_counter(record: bytes, actor: bytes) -> int:
-    """Returns the greatest counter that the record's causal context has for `actor`, the name of a writer. Returns 0 if the
-    record has seen no write of that actor.
-    """
+    """Returns the greatest counter of `actor` that the record has seen, or 0."""
     return seen_dots(record).last_counters(actor).get(actor, 0)

@@ -38,9 +38,7 @@ _new = tuple.__new__  # the constructor of a named tuple is a function in Python
 
 
 class Lifetime(NamedTuple):
-    """Says from when a key is absent, because it is deleted or has expired, and when tombstone collection can remove its
-    record. All times are wall-clock milliseconds.
-    """
+    """From when a key is absent, and when tombstone collection can remove its record, in wall milliseconds."""
 
     ends_ms: int  # from then on the key is absent. 0: it is deleted
     due_ms: int  # nothing of the record can be collected before
@@ -49,10 +47,8 @@ class Lifetime(NamedTuple):
 
     @property
     def look_ms(self) -> int:
-        """Returns when tombstone collection must first examine the record.
-
-        That is usually when it can remove something. If the record stays long after its key has expired, it is the time of
-        the expiry, so that the key no longer counts in the number of keys.
+        """Returns when tombstone collection must first examine the record. For one that lingers, that is its expiry, so that the
+        key no longer counts in the number of keys.
         """
         return min(self.ends_ms, self.due_ms) if self.lingers else self.due_ms
 
@@ -62,12 +58,7 @@ NO_RECORD = Lifetime(0, NEVER)
 
 
 def lifetime(record: bytes) -> Lifetime:
-    """Returns from when the key of a record is absent, and when tombstone collection may remove the record or some of its
-    members.
-
-    This takes a few microseconds, even for a large collection, unless the members of the collection disappear at different
-    times.
-    """
+    """Returns the record's lifetime in a few microseconds, unless the members of its collection end at different times."""
     if not record:
         return NO_RECORD
     form = record[FORM_AT]
@@ -117,11 +108,7 @@ def lifetime(record: bytes) -> Lifetime:
 
 
 def quick_lifetime(record: bytes) -> Lifetime | None:
-    """Returns when the key of a record expires, and when the record can be garbage-collected, if the event loop can find that
-    quickly.
-
-    Returns None if the answer needs all pages of a large collection. A worker thread then has to call `lifetime`.
-    """
+    """Returns the record's lifetime, or None if that needs all pages of a large collection, and so a worker thread."""
     if (
         type(record) is not IndexedCollection
         or not (record.others or record.bodies)
@@ -142,9 +129,7 @@ def quick_lifetime(record: bytes) -> Lifetime | None:
 
 
 def _with_fields(life: Lifetime, first_ms: int) -> Lifetime:
-    """Returns `life` adjusted for a hash whose first field expires at `first_ms`. In the result, tombstone collection is due
-    at that time or earlier.
-    """
+    """Returns `life` adjusted for a hash whose first field expires at `first_ms`."""
     return life._replace(due_ms=min(life.due_ms, first_ms), fields_ms=first_ms)
 
 
@@ -157,10 +142,8 @@ def _has_members(indexed: IndexedCollection) -> bool:
 
 
 def _of_counter(siblings: Sequence[Sibling]) -> Lifetime | None:
-    """Returns when a counter or a string with these versions expires, as a `Lifetime`.
-
-    Returns None if the key shows no value at any time. It also returns None if the key has several values, because an older
-    value may outlive the newest.
+    """Returns the lifetime of a counter or a string. Returns None if it never shows a value, or has several, of which an older
+    one may outlive the newest.
     """
     if [each.content_type for each in siblings].count("") > 1:
         return None
@@ -172,11 +155,9 @@ def _of_counter(siblings: Sequence[Sibling]) -> Lifetime | None:
 
 
 def _of_small_collection(siblings: Sequence[Sibling], roles: set[str]) -> Lifetime | None:
-    """Returns when a small collection with these versions expires, as a `Lifetime`, or None if that needs a closer
-    examination. `roles` are the content types of the versions.
+    """Returns the lifetime of a small collection whose versions have the content types `roles`, if it is evident.
 
-    The function answers only if the key has one type, and evidently has members. For that, all versions must be later than
-    any `DEL`, and no field may have both a removal and another version.
+    It is if the key has one type, all versions are later than any `DEL`, and no field has both a removal and another version.
     """
     entry = next((entry for entry, own in maps.ROLES.items() if roles <= own), None)
     tombstones = (
@@ -204,11 +185,9 @@ def _of_small_collection(siblings: Sequence[Sibling], roles: set[str]) -> Lifeti
 
 
 def _of_collection(others: Sequence[Sibling], stamp: int) -> Lifetime | None:
-    """Returns when a collection that has members expires, as a `Lifetime`. Returns None if some members outlive the key's
-    first expiry.
+    """Returns the lifetime of a collection that has members, or None if some of them outlive the key's first expiry.
 
-    `others` are versions of the key, and must include all that hold its expiries. `stamp` is the greatest timestamp in the
-    collection.
+    `others` must include all expiries of the key. `stamp` is the greatest in the collection.
     """
     first = None
     for each in others:
@@ -220,10 +199,7 @@ def _of_collection(others: Sequence[Sibling], stamp: int) -> Lifetime | None:
 
 
 def _by_trial(record: bytes) -> Lifetime:
-    """Returns the `Lifetime` of any record in the slow, general way: it tests what the record shows at each of its expiries.
-
-    A record with an unreadable page counts as never expiring.
-    """
+    """Returns the lifetime of any record in the slow, general way. A record with an unreadable page never ends."""
     try:
         return _at_expiries(record)
     except PageUnreadable:  # S4: as a damaged record, it counts as a key. The store makes the summary of its slot anew
@@ -231,10 +207,7 @@ def _by_trial(record: bytes) -> Lifetime:
 
 
 def _at_expiries(record: bytes) -> Lifetime:
-    """Returns the `Lifetime` of a record by testing whether its key exists just before each of its expiries.
-
-    These tests suffice, because without a write, a key can disappear only at an expiry.
-    """
+    """Tests whether the key exists just before each of its expiries. Without a write, it can end at no other time."""
     expiries = sorted({each.expiry_ms for each in versions.living_versions(record)} - {0})
     expiring = expiring_hash(record)
     living = versions.living_versions(record)

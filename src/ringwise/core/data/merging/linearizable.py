@@ -44,12 +44,7 @@ _REGISTER = bytes([REGISTER])
 
 
 def is_linearizable(record: bytes) -> bool:
-    """Returns whether a record belongs to a linearizable key. Such a record has a special mark in its causal context, or is a
-    Paxos record of release 0.4.0.
-
-    The record of a collection may have all members or only some. Returns False for bytes that only describe a change, or that
-    only stand in for a large collection.
-    """
+    """Returns whether the record has the flag, or is a register. The result is False for a delta, a patch or a stub."""
     # hot path
     if not record:
         return False
@@ -131,11 +126,10 @@ def after_collection(record: bytes, stamp: int) -> bytes | None:
 
 
 def is_set_aside(record: bytes) -> bool:
-    """Returns whether the record is a whole, non-linearizable state, which a merge with a linearizable record would leave
-    out.
+    """Returns whether the record is a whole, ordinary state, which a merge with a linearizable record would leave out.
 
-    The node handles such a state separately (local/late_writes.py). Returns False for a large collection. Owners exchange
-    only the changes of a large collection, and a linearizable record merges these changes like any others.
+    core/local/late_writes.py keeps such a state. A large collection is never set aside, because owners exchange only its
+    changes.
     """
     if not record or record[FORM_AT] not in (PLAIN, GENERAL, ROWS, PAGED) or is_linearizable(record):
         return False
@@ -143,11 +137,9 @@ def is_set_aside(record: bytes) -> bool:
 
 
 def refuses(record: bytes, write: bytes) -> bool:
-    """Returns whether an owner must refuse to merge `write` into its `record`, because the record is linearizable and the
-    write is not.
+    """Returns whether an owner must refuse to merge an ordinary `write` into its linearizable `record`.
 
-    A linearizable record in today's format refuses only an empty or a whole state. It still accepts a large collection, and a
-    write that only describes a change. A Paxos record of release 0.4.0 refuses every non-linearizable write.
+    A record with the flag still takes a large collection or a mere change. A register takes no ordinary write.
     """
     if not is_linearizable(record) or is_linearizable(write):
         return False

@@ -49,11 +49,7 @@ CollectionChunk: TypeAlias = Callable[[bytes], bytes]  # gets the result so far,
 
 
 def is_behind(mirror: bytes, local: bytes) -> bool:
-    """Returns whether this node's record `local` has all changes of `mirror`, and more. `mirror` is the copy of another
-    owner's large collection. No member is read.
-
-    Returns False if `local` is only a partial record, or is a Paxos record of release 0.4.0.
-    """
+    """Returns whether `local` is complete, and has all changes of the large collection `mirror`, and more. No member is read."""
     if not isinstance(mirror, IndexedCollection) or needs_settling(local) or versions.is_partial(local):
         return False
     mine = local.progress if isinstance(local, IndexedCollection) else Progress.of(versions.seen_dots(local))
@@ -61,22 +57,16 @@ def is_behind(mirror: bytes, local: bytes) -> bool:
 
 
 def may_be_long(local: bytes, record: bytes) -> bool:
-    """Returns whether merging `record` into the collection `local` may remove many members and leave many others.
-
-    Such a merge takes too long for one call, so it has to run in small parts. This check reads no page.
-    """
+    """Returns whether merging `record` into `local` may remove many members and leave many others. It reads no page."""
     if type(local) is not IndexedCollection or not _may_end_members(record, local):
         return False
     return may_have_two_large_sides(local, Seen.by(versions.seen_dots(record)))
 
 
 def _may_end_members(record: bytes, state: IndexedCollection) -> bool:
-    """Returns whether a merge with `record` may remove members of the large collection `state`, because `record` has changes
-    that `state` lacks.
+    """Returns whether `record` is a whole state with changes that the large collection `state` lacks.
 
-    Returns False if `state` is below the size limit of `is_worth_ranges`, or if `record` is not the whole state of a key. It
-    also returns False if only one of the two is linearizable, because the merge may then ignore the non-linearizable one
-    (V10).
+    If only one of the two is linearizable, the result is False, because the merge may then ignore the other (V10).
     """
     if not (is_worth_ranges(state) and is_state(record)):
         return False
@@ -87,12 +77,7 @@ def _may_end_members(record: bytes, state: IndexedCollection) -> bool:
 
 
 def missed_deltas(mirror: bytes, local: bytes) -> list[bytes] | None:
-    """Returns the encoded changes of this node's record `local` that `mirror`, the copy of another owner's collection, lacks.
-    Applying these changes to `mirror` gives the merge of both records.
-
-    Returns None if `local` does not remember all these changes, or if the two records differ in a way that no changes
-    describe.
-    """
+    """Returns the deltas that turn `mirror` into its merge with `local`, or None if `local` does not remember them all."""
     if not local or deltas.is_delta(local):
         return [local] if local else []
     if not (isinstance(mirror, IndexedCollection) and isinstance(local, IndexedCollection)):
@@ -107,12 +92,7 @@ def missed_deltas(mirror: bytes, local: bytes) -> list[bytes] | None:
 
 
 def chunks_of_join(mirror: bytes, local: bytes) -> Iterator[CollectionChunk]:
-    """Yields the *chunks*, small pieces of work, that merge this node's record `local` into `mirror`, the copy of another
-    owner's record.
-
-    Each chunk is a function that takes the result so far, and returns the next result. The first chunk takes `mirror`. Both
-    this generator and the chunks may read pages from the disk.
-    """
+    """Yields the chunks that merge `local` into `mirror`. The first one takes `mirror`. All of this may read pages."""
     if (missed := missed_deltas(mirror, local)) is not None:
         for at in range(0, len(missed), CHUNK_DELTAS):
             yield partial(after_deltas, missed[at : at + CHUNK_DELTAS])
@@ -126,10 +106,7 @@ def chunks_of_join(mirror: bytes, local: bytes) -> Iterator[CollectionChunk]:
 
 
 def _are_alike(one: IndexedCollection, other: IndexedCollection) -> bool:
-    """Returns whether two collections are similar enough to be merged by comparing their pages.
-
-    A small collection shares too few pages with a large collection.
-    """
+    """Returns whether two collections share enough to be merged by comparing their pages."""
     if share_a_type(one, other):
         return is_worth_ranges(one) == is_worth_ranges(other)
     return _outlives(one, other) and _outlives(other, one)
@@ -142,12 +119,7 @@ def _outlives(state: IndexedCollection, other: IndexedCollection) -> bool:
 
 
 def _chunks_by_sifting(mirror: bytes, local: bytes) -> Iterator[CollectionChunk]:
-    """Yields functions that merge the records `mirror` and `local` piece by piece, when the two cannot be compared page by
-    page.
-
-    Each function takes the result so far, starting with `mirror`, and returns the next result. If one record has replaced
-    many members of the other record, the first functions remove those members.
-    """
+    """Yields the chunks that merge two records whose pages cannot be compared. The first remove the replaced members."""
     for state, other in (mirror, local), (local, mirror):
         if type(state) is not IndexedCollection or not _may_end_members(other, state):
             continue
@@ -159,14 +131,9 @@ def _chunks_by_sifting(mirror: bytes, local: bytes) -> Iterator[CollectionChunk]
 
 
 def chunks_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int) -> Iterator[CollectionChunk]:
-    """Yields functions that remove obsolete members of a collection piece by piece. Each function takes the result so far,
-    and returns the next result. Nothing is yielded if no removal is needed.
+    """Yields the chunks of a purge, if one is needed. It counts as a write of the new `actor`, so other owners notice it.
 
-    A member is obsolete if it is deleted or expired, or if a write of another type has replaced it. The removal counts as a
-    write by `actor`, a new name in the version vector, so other owners notice that they lack it.
-
-    The caller passes 0 for `wall_ms` unless `state` has the changes of all owners. With 0, only the members that a `DEL` has
-    deleted are removed.
+    `wall_ms` must be 0 unless `state` has the changes of all owners. With 0, only the members that a `DEL` has deleted go.
     """
     ended = Ended.at(state, wall_ms)
     head = StateHead.of(state)
@@ -204,11 +171,7 @@ def _as_purged(ended: Ended, result: bytes) -> bytes:
 def _chunks_without(
     state: IndexedCollection, is_gone: Callable[[Sibling], bool], sides: LargeSides
 ) -> Iterator[CollectionChunk]:
-    """Yields functions that remove from `state`, piece by piece, the versions of members for which `is_gone` is true. Each
-    function takes the result so far, and returns the next result.
-
-    If `sides` says that fewer versions stay than go, the functions copy the remaining versions into a new collection instead.
-    """
+    """Yields the chunks that remove the versions for which `is_gone` is true, or copy the others if those are fewer."""
     head = StateHead.of(state)
     if sides.fewer_are_left:
         left = filterfalse(is_gone, all_versions(state))
@@ -229,30 +192,19 @@ def _is_replaced(seen: Seen, kept: Container[Dot], version: Sibling) -> bool:
 
 
 def _dots_to_keep(record: bytes) -> Container[Dot]:
-    """Returns the ids of the versions that `record` still has. A merge with `record` must not remove these versions from
-    another copy of the key.
-
-    If `record` is a collection that reaches the size limit of `is_worth_ranges`, the result leaves out the versions of its
-    members.
-    """
+    """Returns the dots of the versions that `record` still has, without the members of a very large collection."""
     if (indexed := as_indexed(record)) is None:
         return records.dots_in(versions.living_versions(records.head_of(record)))
     return records.dots_in(indexed.others if is_worth_ranges(record) else list(indexed.versions()))
 
 
 def _instead(state: bytes, _result: bytes) -> bytes:
-    """Returns `state`, and ignores `_result`.
-
-    A long merge is a chain of functions, each of which gets the result of the previous function. In such a chain, this
-    function makes the next functions go on from `state`.
-    """
+    """As a chunk, makes the next chunks go on from `state`."""
     return state
 
 
 def _changed(added: list[Sibling], lost: set[Sibling], head: StateHead, result: bytes) -> bytes:
-    """Returns the collection `result` with the versions `added`, without the versions `lost`, and with the causal context in
-    `head`.
-    """
+    """As a chunk, adds and removes some versions, and gives the result the context in `head`."""
     return with_versions(as_indexed(result) or records.unpack(result), added, lost, head)
 
 
@@ -265,11 +217,8 @@ def after_deltas(missed: Sequence[bytes], result: bytes) -> bytes:
 def _joined(
     mirror: IndexedCollection, local: IndexedCollection, both: Sequence[list[Sibling]], is_last: bool, result: bytes
 ) -> bytes:
-    """Does one piece of the merge of the collections `mirror` and `local`. `result` is the outcome of the earlier pieces, and
-    the function returns it with this piece applied.
-
-    `both` has the versions to merge in this piece: a list from `mirror`, and a list from `local`. With `is_last`, the
-    function also merges the causal contexts of the two collections.
+    """As a chunk, merges some versions of `mirror` and of `local`, which `both` has as two lists. The last chunk also merges the
+    contexts of the two.
     """
     joined = versions.merge_states(mirror.with_siblings(both[0]), local.with_siblings(both[1]))
     before = set(both[0])

@@ -34,12 +34,7 @@ _decode = msgpack.Decoder(_Outline).decode
 
 
 def outline(record: bytes, wall_ms: int) -> bytes:
-    """Returns the *outline* of a large collection: a small record that shows the key's existence, type and expiry, but no
-    members.
-
-    Any other record is returned unchanged. So is a collection that is small enough to be sent whole. Raises PageUnreadable if
-    a page cannot be read.
-    """
+    """Returns the outline of a collection that is too large to send whole, or else the record. Raises PageUnreadable."""
     if type(record) is not IndexedCollection or record.encoded_size <= collection_sync.SENT_WHOLE_MAX:
         return record
     siblings = list(record.others)
@@ -49,11 +44,9 @@ def outline(record: bytes, wall_ms: int) -> bytes:
 
 
 def _placeholder(record: IndexedCollection, body: IndexedCollection, wall_ms: int) -> list[Sibling]:
-    """Returns the versions that stand for all members of `body` in an *outline*, a small record that shows only a key's
-    existence, type and expiry. `body` has the members of one content type of `record`.
+    """Returns the versions that stand for all members of `body`, which has one type of `record`, if it shows any.
 
-    The first version is a dummy member. If all fields of a hash expire, a second version has the last of their expiries. The
-    list is empty if `body` has no visible members.
+    The first is a dummy member. If all fields of a hash expire, a second version has the last of their expiries.
     """
     # If all members have expired, so has the placeholder. A reader may judge that by another clock.
     has_expired = expired_stamp(record.others, wall_ms) > max(record.totals.stamp, record.totals.newest_cut)
@@ -82,8 +75,5 @@ def is_outline(record: bytes) -> bool:
 
 
 def whole_size_of(record: bytes) -> int:
-    """Returns about how many bytes the record takes when it is sent.
-
-    If the record is an *outline*, a small stand-in for a large collection, the result is the size of that whole collection.
-    """
+    """Returns about how many bytes the record takes when it is sent. For an outline, that is the size of its collection."""
     return _decode(record[COUNT_AT:]).size if is_outline(record) else records.size_of(record)

@@ -64,10 +64,9 @@ def value_of(record: bytes, wall_ms: int) -> bytes | None:
 
 
 def visible_version(record: bytes, wall_ms: int) -> Sibling | None:
-    """Returns the version that a Redis client sees, or None if the key is absent.
+    """Returns the version that a Redis client sees, with its increments and its expiry applied, or None if the key is absent.
 
-    That is the base (`counter.base_of`), with its increments (V9) and its expiry applied. A collection is returned as one
-    version without members. If the base is a tombstone or has expired, the key is absent, even if it has older versions (V6).
+    A collection gives one version without members. If the newest value is deleted or has expired, older ones stay hidden.
     """
     if not record or record[FORM_AT] == PLAIN:
         return records.unpack(record).siblings[0] if record else None
@@ -83,11 +82,7 @@ def visible_version(record: bytes, wall_ms: int) -> Sibling | None:
 
 
 def shows_anything(record: bytes, wall_ms: int) -> bool:
-    """Returns whether the key exists at this time.
-
-    This is cheaper than `visible_version` for a key with several types, because finding the newest type may read all their
-    pages.
-    """
+    """Returns whether the key exists. Unlike `visible_version`, it need not read pages to find the newest of several types."""
     if type(record) is IndexedCollection and record.bodies and _visible_collection(record, wall_ms) is not None:
         return True
     if record and record[FORM_AT] == records.ROWS and as_indexed(record) is None:
@@ -100,11 +95,7 @@ def shows_anything(record: bytes, wall_ms: int) -> bool:
 
 
 def _visible_collection(indexed: IndexedCollection, wall_ms: int) -> Sibling | None:
-    """Returns one version that stands for a large collection, with its type, timestamp and expiry. Returns None if the
-    collection has no members at `wall_ms`.
-
-    The version has an empty id, because no caller uses the id.
-    """
+    """Returns a version without a dot that stands for a large collection, or None if the collection has no members."""
     kind = indexed.kind
     try:
         if not (members_in(indexed, wall_ms) if kind is None else fields_in(kind, indexed, wall_ms)).exists():
@@ -117,11 +108,7 @@ def _visible_collection(indexed: IndexedCollection, wall_ms: int) -> Sibling | N
 
 
 def _visible_of_mixed(indexed: IndexedCollection, wall_ms: int) -> Sibling | None:
-    """Returns the visible version of a key that has a large collection and also a value of another type, or None if the key
-    is absent.
-
-    The type that was written last is shown.
-    """
+    """Returns the visible version of a key that has a large collection and also another type, or None if it is absent."""
     own = _visible_collection(indexed, wall_ms)
     rival = _visible_of(list(indexed.others), wall_ms)
     for body in indexed.bodies[1:]:
@@ -135,10 +122,7 @@ def _visible_of_mixed(indexed: IndexedCollection, wall_ms: int) -> Sibling | Non
 
 
 def _visible_of(siblings: list[Sibling], wall_ms: int) -> Sibling | None:
-    """Returns the version that a client sees among these siblings, or None if the key is absent.
-
-    If several types were written concurrently, the type that was written last is shown (V9).
-    """
+    """Returns the version that a client sees among these siblings, or None if the key is absent."""
     visible = VisibleValue(siblings, wall_ms)
     value = visible.version
     if visible.is_alone:
@@ -185,14 +169,11 @@ def allows_type(content_type: str, record: bytes, wall_ms: int) -> bool:
 def versions_for(content_type: str, record: bytes, wall_ms: int, starts: tuple[bytes, ...]) -> list[Sibling] | None:
     """Returns the few versions of a small collection that a write of some members has to examine.
 
-    The result has the members whose stored values begin with one of the prefixes `starts`, and all versions whose type is not
-    `content_type`. If needed, it also has one other member, which shows that the collection exists.
+    These are the members whose stored values begin with one of `starts`, all versions of other content types, and if needed one
+    more member, which shows that the collection exists.
 
-    Returns None if the caller has to examine the whole record. That is so in these cases:
-
-    * The collection is large, or has fields with expiries.
-    * The collection has no version of `content_type`, or the key also has another type.
-    * A `DEL` or an expiry of the key may have removed some members.
+    Returns None if the caller has to examine the whole record: the collection is large, is absent, has expiring fields or
+    another type beside it, or may have lost members to a `DEL` or an expiry.
     """
     # hot path
     if as_indexed(record) is not None:
@@ -230,10 +211,7 @@ def members_in(record: bytes, wall_ms: int) -> sets.Members:
 
 
 def fields_in(kind: maps.Kind, record: bytes, wall_ms: int) -> maps.Fields:
-    """Returns the fields of one collection in a record. `kind` chooses its type: a hash, a sorted set, a list or a stream.
-
-    The function returns these fields even if the key currently shows another type.
-    """
+    """Returns the fields of the record's collection of this kind, even if the key currently shows another type."""
     indexed = as_indexed(record)
     if indexed is None:
         return maps.Fields(kind, records.unpack(record).siblings, wall_ms)
@@ -242,34 +220,26 @@ def fields_in(kind: maps.Kind, record: bytes, wall_ms: int) -> maps.Fields:
 
 
 def beside_members(record: bytes) -> list[Sibling]:
-    """Returns the versions of a record for a write that changes the key's type, such as `SET` on a hash. The write chooses
-    among them the versions that it replaces.
+    """Returns the versions among which a write of another type, such as `SET` on a hash, chooses those that it replaces.
 
-    For a small record, the result has all versions. For a large collection, one placeholder stands for all members of each
-    type, so that no page is read.
+    In a large collection, one placeholder stands for all members of each type, so that no page is read.
     """
     indexed = as_indexed(record)
     return records.unpack(record).siblings if indexed is None else ended_members.beside_members(indexed)
 
 
 def members(record: bytes, wall_ms: int) -> Collection[bytes] | None:
-    """Returns the members of a set, in no order. The result is empty if the key is absent, and None if the key has another
-    type.
-    """
+    """Returns the members of a set, in no order. An absent key has none, and a key of another type gives None."""
     return members_in(record, wall_ms).by_name if allows_type(sets.MEMBER, record, wall_ms) else None
 
 
 def fields(record: bytes, wall_ms: int) -> Mapping[bytes, bytes] | None:
-    """Returns the fields of a hash with their values. The result is empty if the key is absent, and None if the key has
-    another type.
-    """
+    """Returns the fields of a hash with their values. An absent key has none, and a key of another type gives None."""
     return fields_in(maps.HASH, record, wall_ms).values() if allows_type(maps.HASH.entry, record, wall_ms) else None
 
 
 def scores(record: bytes, wall_ms: int) -> Mapping[bytes, float] | None:
-    """Returns the members of a sorted set with their scores. The result is empty if the key is absent, and None if the key
-    has another type.
-    """
+    """Returns the members of a sorted set with their scores. An absent key has none, and a key of another type gives None."""
     kind = maps.SORTED
     if as_indexed(record) is None and (plain := maps.plain_scores(records.unpack(record).siblings, wall_ms)):
         return plain
@@ -277,9 +247,8 @@ def scores(record: bytes, wall_ms: int) -> Mapping[bytes, float] | None:
 
 
 def hyperloglog_value(record: bytes, wall_ms: int) -> bytes | None:
-    """Returns the union of all versions of a HyperLogLog, or None if the key is absent.
-
-    Raises NotHyperLogLog if the key holds another string, and WrongType if it holds a collection.
+    """Returns the union of all versions of a HyperLogLog, or None if the key is absent. Raises NotHyperLogLog if the key holds
+    another string, and WrongType if it holds a collection.
     """
     indexed = as_indexed(record)
     siblings = records.unpack(record).siblings if indexed is None else list(indexed.others)
@@ -292,10 +261,8 @@ def hyperloglog_value(record: bytes, wall_ms: int) -> bytes | None:
 
 
 def siblings(record: bytes, wall_ms: int) -> list[Sibling]:
-    """Returns the reply of `RW.GET`: all versions that are neither deleted nor expired. The one that `GET` shows comes
-    first, and the others follow from the newest to the oldest.
-
-    Versions with equal value, type, flags and expiry are shown once (R1).
+    """Returns the reply of `RW.GET`: all versions that are neither deleted nor expired, and equal ones only once (R1). The one
+    that `GET` shows comes first, and the others follow from the newest to the oldest.
     """
     shown: dict[tuple[bytes, str, int, int], Sibling] = {}
     for sibling in _visible_siblings(_versions_to_show(record, wall_ms), wall_ms):
@@ -304,11 +271,7 @@ def siblings(record: bytes, wall_ms: int) -> list[Sibling]:
 
 
 def _versions_to_show(record: bytes, wall_ms: int) -> list[Sibling]:
-    """Returns the versions from which the reply of `RW.GET` is made.
-
-    These are usually all versions of the record. If most fields of a large collection are removed or expired, the versions of
-    those fields are left out.
-    """
+    """Returns all versions, but leaves out the removed and expired fields of a large collection if they are the majority."""
     if type(record) is IndexedCollection and record.kind is not None:
         fields = maps.Fields.of_rows(record, wall_ms)
         if fields is not None and (names := fields.few_names()) is not None:
@@ -317,9 +280,7 @@ def _versions_to_show(record: bytes, wall_ms: int) -> list[Sibling]:
 
 
 def latest(record: bytes, wall_ms: int) -> list[Sibling]:
-    """Returns the reply of `RW.GET` in a bucket with the policy `lww` (last write wins). The reply is a list with the version
-    that `GET` shows (V6), or an empty list if the key is absent.
-    """
+    """Returns the reply of `RW.GET` under the policy `lww`: only the version that `GET` shows, if there is one."""
     return siblings(record, wall_ms)[:1] if visible_version(record, wall_ms) is not None else []
 
 
@@ -338,11 +299,10 @@ def _visible_siblings(siblings: list[Sibling], wall_ms: int) -> list[Sibling]:
 
 
 def is_dead(record: bytes, wall_ms: int) -> bool:
-    """Returns whether tombstone collection may drop the record (V8). That is so if the record was last written before
-    `wall_ms`, and all its values are deleted or have expired by then.
+    """Returns whether tombstone collection may drop the record (V8): it was last written before `wall_ms`, and all its values
+    are deleted or have expired by then.
 
-    Returns False if the record remembers the ids of increments that a client's session has numbered for safe retries. Without
-    these ids, an increment that the client repeats would count twice (V9).
+    A record with the dots of a client's session stays. Without them, a repeated increment would count twice (V9).
     """
     # hot path
     if not record or (form := record[FORM_AT]) == PLAIN:

@@ -48,9 +48,7 @@ _CHANGE = bytes([REGISTER_CHANGE])
 
 
 class Register(NamedTuple):
-    """Is the decoded Paxos record that an owner kept of a linearizable key up to release 0.4.0. It has a state, the ballot
-    that the owner has promised, and the ballot that it has accepted.
-    """
+    """A decoded register."""
 
     promised: bytes  # the least ballot that the owner still accepts
     accepted: bytes  # the ballot of the state; NO_BALLOT if the state is from before the key became linearizable
@@ -58,7 +56,6 @@ class Register(NamedTuple):
     base: bytes = b""  # only with a fast ballot
 
     def encode(self) -> bytes:
-        """Encodes the ballots and the state as the record that is stored under the key."""
         state = self.state
         base = records.encoded(self.base)
         checksum = xxh3_64_digest(self.accepted + state[CHECKSUM])
@@ -71,7 +68,7 @@ class Register(NamedTuple):
 
 
 class Change(NamedTuple):
-    """Is a commit log entry of release 0.4.0 that describes a change to the Paxos record of a linearizable key."""
+    """A decoded change from the commit log."""
 
     promised: bytes
     accepted: bytes
@@ -84,9 +81,7 @@ def is_register(record: bytes) -> bool:
 
 
 def decode(record: bytes) -> Register:
-    """Decodes a *register*, the Paxos record of release 0.4.0, into its ballots and its state. Any other record becomes the
-    state of a register without ballots.
-    """
+    """Decodes a register. Any other record becomes the state of a register without ballots."""
     if not is_register(record):
         return Register(NO_BALLOT, NO_BALLOT, record)
     state = records.state_of(record)
@@ -111,11 +106,9 @@ def is_fast(ballot: bytes) -> bool:
 
 
 def votes_needed(owners: int) -> int:
-    """Returns how many of the owners have to accept a state with a fast ballot (one without a Paxos prepare) before that
-    state is chosen.
+    """Returns how many owners have to accept a state with a fast ballot before it is chosen. Of three, all have to.
 
-    Of two competing states, only one may be chosen. So any two such quorums and any majority must have an owner in common (L.
-    Lamport, "Fast Paxos", 2006). With three owners, the quorum is all three.
+    Any two such quorums and any majority must have an owner in common (L. Lamport, "Fast Paxos", 2006).
     """
     majority = owners // 2 + 1
     return owners - (majority - 1) // 2
@@ -164,12 +157,10 @@ def lasting(copies: Collection[bytes], votes: Sequence[bytes], owners: int) -> b
 
 
 def merge(local: bytes, other: bytes, merge_ordinary: Callable[[bytes, bytes], bytes], is_copy: bool) -> bytes:
-    """Merges two records of which at least one is a *register*, the Paxos record of release 0.4.0. Neither may be a
-    linearizable record in today's format.
+    """Merges two records of which at least one is a register, and neither has the linearizable flag.
 
-    If neither record has accepted a ballot, `merge_ordinary` merges their states. Otherwise the state with the greater
-    accepted ballot wins, unless `_newer` forbids that. `is_copy` means that `local` belongs to a new owner, which copies
-    `other` from an earlier owner. The greater accepted ballot then always wins.
+    If neither has accepted a ballot, `merge_ordinary` merges their states. `is_copy` means that `local` belongs to a new owner,
+    which copies `other` from an earlier one.
     """
     mine = decode(local)
     theirs = decode(other)
@@ -181,29 +172,21 @@ def merge(local: bytes, other: bytes, merge_ordinary: Callable[[bytes, bytes], b
 
 
 def _taken_over(local: Register, other: Register) -> Register:
-    """Returns the Paxos record that a new owner of a key keeps after it has copied `other` from an earlier owner. `local` is
-    the new owner's own record.
+    """Returns what a new owner keeps: the state with the greater accepted ballot, and the greater promise.
 
-    The result has the state with the greater accepted ballot, and the greater of the two promises. The new owner takes the
-    place of an owner that may have accepted that state. So it needs the state even if it has already promised a greater
-    ballot. Taking the state is safe, because no proposer has relied on the new owner's promise alone.
+    It stands in for an owner that may have accepted that state, so it needs the state whatever it has promised. That is safe,
+    because no proposer has relied on the new owner's promise alone.
     """
     newest = max(local, other, key=lambda each: each.accepted)
     return newest._replace(promised=max(local.promised, other.promised))
 
 
 def _newer(local: Register, other: Register) -> Register:
-    """Returns the Paxos record that an owner keeps when a repair brings it a peer's record `other`. `local` is the owner's
-    own record.
+    """Returns what an owner keeps when a repair brings it a peer's register: the state with the greater accepted ballot.
 
-    The owner takes the peer's state if that state has a greater accepted ballot, with two exceptions.
-
-    The owner keeps its own state if it has promised a ballot above the peer's. The proposer of the promised ballot relies on
-    what the owner has told it.
-
-    The owner also keeps its own state if the peer's was accepted without a prepare. Paxos may never choose such a state, and
-    the owner may have acknowledged a non-linearizable write that the state lacks. Only an agreement of the owners decides
-    about such a state (`LinearizableKeys.settle`).
+    But it keeps its own state if it has promised a ballot above the peer's, because that proposer relies on its answer. It also
+    does so if the peer's ballot is fast: Paxos may never choose that state, and the owner may have acknowledged a write that it
+    lacks.
     """
     if other.accepted <= local.accepted or other.accepted < local.promised or is_fast(other.accepted):
         return local

@@ -29,9 +29,7 @@ from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE, expired_stamp
 
 
 class DeadState(Struct, frozen=True):
-    """Keeps, in little memory, what is needed to make the *remainder* of an expired record (V12). The remainder is a small
-    record that replaces the expired record, and has none of its values.
-    """
+    """Keeps, in little memory, what is needed to make the remainder of an expired record."""
 
     state: Record  # Its values are empty, and it has only the versions of members that stay.
     first_stamp: int  # No version of the record has a smaller one.
@@ -40,11 +38,7 @@ class DeadState(Struct, frozen=True):
 
     @classmethod
     def of(cls, record: bytes, wall_ms: int) -> DeadState:
-        """Returns the `DeadState` of a record: the ids, timestamps and expiries of its versions, without their values. The
-        record must be deleted or expired at `wall_ms`.
-
-        No page of a large collection is read.
-        """
+        """Condenses a record that is deleted or expired at `wall_ms`. No page of a large collection is read."""
         large = as_indexed(record)
         state = large.with_siblings(list(large.others)) if large else records.unpack(records.head_of(record))
         stamps = [each.stamp for each in state.siblings] + ([large.totals.oldest_stamp] if large else [])
@@ -65,8 +59,7 @@ class DeadState(Struct, frozen=True):
     def has_remainder(self, wall_ms: int) -> bool:
         """Returns whether the record has values or members that its remainder could drop.
 
-        A member can be dropped only if it has expired. A member may hide older versions of the key, which would come back
-        without it. Only an expiry removes those older versions, too.
+        A member may hide older versions of the key. So it can go only after an expiry, which removes those, too.
         """
         content = list(filter(_is_content, self.state.siblings))
         if any(not is_value(each) and each.content_type != CONTRIBUTION for each in content):
@@ -74,11 +67,7 @@ class DeadState(Struct, frozen=True):
         return self.loses_members or bool(content)
 
     def remainder(self, dots: DotSource) -> bytes:
-        """Returns the small record that replaces the expired record, with tombstones in place of its values and members.
-
-        The tombstones get new version ids from `dots`. The caller must store the result before it writes the key again, or
-        else the next write would get the same ids (V2).
-        """
+        """Returns the remainder. The caller must store it before it writes the key again, or a dot would be issued twice (V2)."""
         siblings = self.state.siblings
         content = list(filter(_is_content, siblings))
         values = list(filter(is_value, content))
@@ -107,9 +96,7 @@ def _is_content(version: Sibling) -> bool:
 
 
 def _without_expired_entries(rows: list[Sibling], wall_ms: int) -> list[Sibling]:
-    """Returns `rows`, the versions of a hash's fields, without the values of the fields that have expired by `wall_ms`.
-    Fields that were incremented keep their values, which are small.
-    """
+    """Returns the versions of a hash's fields without the values that have expired. Incremented fields keep theirs."""
     fields = Fields(HASH, rows, wall_ms)
     ended = (each for each in map(fields.of, fields.by_name) if not (each.exists or each.was_added_to))
     gone = {each.dot for field in ended for each in field.versions if each.content_type == HASH.entry}

@@ -21,11 +21,7 @@ _OF_REMOVED = (*(kind.removal.encode() for kind in maps.KINDS.values()), records
 
 
 def with_removed_members(record: bytes) -> IndexedCollection | None:
-    """Returns the record's collection as an `IndexedCollection` if it still has versions of removed members, and otherwise
-    None. The collection may have any size.
-
-    For example, the removal of an incremented field leaves such a version (core/data/types/or_map.py).
-    """
+    """Returns the record's collection with an index if it has versions of removed members, and otherwise None."""
     if not record or record[FORM_AT] < ROWS or record[FORM_AT] == PAGED:
         return None
     if type(record) is bytes and not any(role in record for role in _OF_REMOVED):
@@ -56,9 +52,7 @@ def digest_of_member(record: bytes, name: bytes) -> bytes:
 
 
 def without_members(record: bytes, names: Collection[bytes]) -> bytes:
-    """Returns the record without the versions of the members `names`. Its causal context still counts these versions as seen,
-    so no merge with another copy can bring them back.
-    """
+    """Returns the record without the versions of these members. Its context still covers them, so no merge brings them back."""
     indexed = index_of(record)
     if indexed is None:
         return record

@@ -11,12 +11,10 @@ from ringwise.core.data.types.counter import newest_of
 
 
 def shadowing_stamp(state: bytes, record: bytes) -> int:
-    """Returns the timestamp of the version in `state` that hides a written value, or 0 if no version hides it (V5). The
-    written value is the newest value of `record`, which has been merged into `state` already.
+    """Returns the stamp of the version that hides the written value, or 0 if that value is visible or was replaced.
 
-    The hiding version may be a newer value, another type, or an expiry that was set for an older value. A version with an
-    equal timestamp can hide the written value, because their ids then decide (V6). If `state` has only one value, and that is
-    not the written value, the result is 0. The written value was then replaced, and not hidden.
+    The hiding version may be a newer value, another type, or an expiry that was set for an older value. Of versions with equal
+    stamps, the dots decide (V6).
     """
     state = head_of(state)
     alive = values(state)
@@ -31,17 +29,13 @@ def shadowing_stamp(state: bytes, record: bytes) -> int:
 
 
 def is_replaced(record: bytes, state: bytes) -> bool:
-    """Returns whether another write has replaced the newest value of `record` in `state`, into which `record` was merged."""
+    """Returns whether another write has replaced the written value in `state`."""
     written = newest(head_of(record))
     return written is not None and version_at(head_of(state), written.actor, written.counter) is None
 
 
 def is_hidden(record: bytes, state: bytes) -> bool:
-    """Returns whether the newest value of `record` is still in `state`, but a newer version hides it from clients. `record`
-    has been merged into `state` already.
-
-    Returns False if `state` is empty, or is a Paxos record of release 0.4.0.
-    """
+    """Returns whether the written value is still in `state`, but a newer version hides it. A register hides nothing."""
     if not state or state[FORM_AT] == REGISTER:
         return False
     return not is_replaced(record, state) and shadowing_stamp(state, record) > 0

@@ -42,11 +42,7 @@ _NO_COUNTER = bytes(OTHERS_AT - COUNTER_AT)
 
 
 def check_record(record: bytes) -> int:
-    """Checks a record that a client restores from a backup, and returns the greatest timestamp of its versions and its Paxos
-    ballots.
-
-    Raises RecordDamaged if the record is damaged, or is one that no node would store.
-    """
+    """Returns the greatest stamp of the record's versions and ballots. Raises RecordDamaged if no node would store it."""
     if record[_FORM_AND_COUNT] == _OF_ONE_ACTOR and len(record) >= OTHERS_AT and record[_COUNTER] != _NO_COUNTER:
         # Most records are plain with one actor. In their other fields, any bytes are valid (bench/restore.py).
         if xxh3_64_digest(record[FORM_AT:]) != record[CHECKSUM]:
@@ -75,18 +71,11 @@ def check_head(record: bytes) -> int:
 
 
 def is_state(record: bytes) -> bool:
-    """Returns whether the record is the whole state of a key.
-
-    Returns False for bytes that have only a change or only some members, for a stand-in for a large collection, and for a
-    Paxos record of release 0.4.0.
-    """
+    """Returns whether the record is the whole state of a key, and not a change, an excerpt, a stub or a register."""
     return record[FORM_AT:COUNT_AT] in _STATES
 
 
 def is_state_or_delta(record: bytes) -> bool:
-    """Returns whether the record is the whole state of a key, or a *delta*, one change to a large collection. Both kinds of
-    record contain whole versions.
-    """
     return record[FORM_AT:COUNT_AT] in _STATES_AND_DELTA
 
 
@@ -107,10 +96,7 @@ def check_versions(siblings: Iterable[Sibling]) -> None:
 
 
 def _is_valid(version: Sibling) -> bool:
-    """Returns whether the value of a version is well-formed for its content type.
-
-    Raises NotANumber or struct.error if the value lacks a number that it must have.
-    """
+    """Returns whether the value fits the version's content type. Raises NotANumber or struct.error if it lacks a number."""
     role = version.content_type
     value = version.value
     if counter.is_value(version) or role in _WITH_ANY_VALUE:

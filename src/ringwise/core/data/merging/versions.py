@@ -61,9 +61,7 @@ SIBLING_HEAD_BYTES = 1024  # more than a version takes beside its value
 
 
 class Write(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Describes a new version of a key. The version replaces the versions that the causal `context` has seen. If `context` is
-    None, it replaces all versions that the coordinator has.
-    """
+    """A new version of a key. It replaces the versions that `context` has seen, or all of the coordinator's if that is None."""
 
     value: bytes
     content_type: str = ""
@@ -79,11 +77,7 @@ class Write(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def merge(a: bytes, b: bytes) -> bytes:
-    """Merges two records of a key, and returns the result. A version survives unless one record has seen it and no longer has
-    it.
-
-    If only one record is linearizable, the merge may instead ignore the non-linearizable record (V10).
-    """
+    """Merges two records of a key. If one descends from the other, it is the result. Concurrent versions become siblings."""
     # hot path
     if a == b or not b:
         return a
@@ -110,10 +104,8 @@ def merge(a: bytes, b: bytes) -> bytes:
 
 
 def supersedes(a: bytes, b: bytes) -> bool:
-    """Returns whether the record `a` replaces the record `b`. That is so if `a` has seen all writes that `b` has seen, and
-    `b` has not seen the value of `a`.
-
-    Both records must have the encoding PLAIN, which holds one string value.
+    """Returns whether the plain record `a` descends from the plain record `b`: it has seen all that `b` has seen, and `b` has
+    not seen its value.
     """
     vector_b: dict[bytes, int] = dict(entries.iter_unpack(b[DOT_AT : DOT_AT + b[COUNT_AT] * ENTRY_BYTES]))
     seen = iter(entries.iter_unpack(a[DOT_AT : DOT_AT + a[COUNT_AT] * ENTRY_BYTES]))
@@ -125,9 +117,7 @@ def supersedes(a: bytes, b: bytes) -> bool:
 
 
 def merge_states(a: Record, b: Record) -> Record:
-    """Merges two decoded records. The result has seen all writes that either record has seen, and keeps each version that
-    neither has replaced.
-    """
+    """Merges two decoded records. The result has seen all that either has seen, and keeps what neither has replaced."""
     dots_a = DotSet(a)
     dots_b = DotSet(b)
     alive = survivors(a, b, dots_b) | survivors(b, a, dots_a)
@@ -153,9 +143,7 @@ def survivors(mine: Record, other: Record, other_dots: DotSet) -> set[Sibling]:
 
 
 def unseen(siblings: list[Sibling], client: DotSet) -> list[Sibling]:
-    """Returns the siblings that a client has not seen. `client` has the ids of the versions that it has seen. A write by that
-    client keeps the returned siblings (V1).
-    """
+    """Returns the siblings that a client has not seen, and that its write therefore keeps (V1)."""
     return [sibling for sibling in siblings if not client.has(sibling.actor, sibling.counter)]
 
 
@@ -178,7 +166,7 @@ def has_seen_all(record: bytes, other: bytes) -> bool:
 
 
 def context_of(record: bytes) -> Context:
-    """Returns the causal context for a client that reads this record. The client sends it back with its next write of the key."""
+    """Returns the causal context for a client that reads this record, and sends it back with its next write."""
     indexed = as_indexed(record)
     state = records.unpack(head_of(record)) if indexed is None else indexed.with_siblings([])
     return Context(
@@ -207,9 +195,7 @@ def max_stamp(record: bytes) -> int:
 
 
 def is_partial(record: bytes) -> bool:
-    """Returns whether the record is incomplete, because its node has only stood in for an owner of the key (a sloppy quorum).
-    Such a record has only the changes that the node got during that time (V3).
-    """
+    """Returns whether the record has only the changes that its node got while it stood in for an owner (V3)."""
     indexed = as_indexed(record)
     if indexed is not None:
         return bool(indexed.partial)
@@ -220,10 +206,7 @@ def is_partial(record: bytes) -> bool:
 
 
 def living_versions(record: bytes) -> Sequence[Sibling]:
-    """Returns the versions of the record that no write has replaced.
-
-    If the record is a large collection, or describes a change to one, the result leaves out the versions of members.
-    """
+    """Returns the versions that no write has replaced. Of a large collection or a delta, it leaves out the members."""
     if deltas.is_delta(record):
         return [sibling for sibling in deltas.decode_delta(record).siblings if not records.is_row(sibling)]
     indexed = as_indexed(record.collection if type(record) is records.LargeRegister else record)
@@ -236,17 +219,12 @@ def values(record: bytes) -> list[Sibling]:
 
 
 def newest(record: bytes) -> Sibling | None:
-    """Returns the record's newest plain value or tombstone, even if it has expired, or None if there is none.
-
-    Versions are compared by their timestamps, and then by their ids.
-    """
+    """Returns the record's newest plain value or tombstone, even if it has expired, or None if there is none."""
     return newest_of(living_versions(record))
 
 
 def version_at(record: bytes, actor: bytes, counter: int) -> Sibling | None:
-    """Returns the record's version with the id (`actor`, `counter`), or None if the record has no such version. The members
-    of a large collection are not searched.
-    """
+    """Returns the record's version with this dot, or None. The members of a large collection are not searched."""
     return next((each for each in living_versions(record) if each.dot == (actor, counter)), None)
 
 
@@ -256,17 +234,11 @@ def version_name(version: Sibling) -> str:
 
 
 def adds_sibling(before: bytes, after: bytes) -> bool:
-    """Returns whether a write from the record `before` to the record `after` has left several concurrent values, and has
-    grown the record by more than SIBLING_HEAD_BYTES.
-
-    The second condition excludes deletions, because a tombstone never grows a record that much.
-    """
+    """Returns whether a write has left several concurrent values, and has grown the record by more than a tombstone could."""
     return len(after) - records.size_of(before) > SIBLING_HEAD_BYTES and len(values(after)) > 1
 
 
 def repetition_of(version: Sibling, context: Context, derived: bool = False) -> Write:
-    """Returns a `Write` that writes the value or tombstone of `version` again, as a new version with the causal context
-    `context`.
-    """
+    """Returns a `Write` that writes the value or tombstone of `version` again, with `context`."""
     head = version.value, version.content_type, version.flags, version.expiry_ms, version.tombstone
     return Write(*head, context, derived)

@@ -10,10 +10,7 @@ KEY_METADATA = 243  # in Redis, it may come before the type of a value
 
 
 def skip_module_value(reader: Reader) -> str:
-    """Skips the value of a Redis module in RDB input, and returns the name of the value's type.
-
-    The name has nine characters, which Redis encodes in the first 54 bits of the type's id.
-    """
+    """Skips the value of a Redis module, and returns the name of its type: nine characters in the first 54 bits of its id."""
     name = urlsafe_b64encode(reader.number().to_bytes(8))[:9].decode()
     _skip_module_fields(reader)
     return name

@@ -47,20 +47,12 @@ def encode_listpack(entries: Sequence[bytes | int], pads: bool = False) -> bytes
 
 
 def may_need_padding(data: bytes) -> bool:
-    """Returns whether `data` may contain a listpack entry that old and new Redis servers encode differently.
-
-    Each entry is followed by its length. For three particular lengths, old servers pad that number with a zero byte, and new
-    servers do not.
-    """
+    """Returns whether `data` may contain a listpack entry whose length old servers pad."""
     return any(b"\xf0" + (size - 5).to_bytes(4, "little") in data for size in _PADDED_SIZES)
 
 
 def _entries(data: bytes, head: int, entry_at: Callable[[bytes, int], tuple[bytes, int]]) -> Iterator[bytes]:
-    """Yields the entries of a listpack or ziplist whose header has `head` bytes.
-
-    `entry_at` decodes the entry at an offset, and also returns the offset of the next entry. Raises RdbError if the size or
-    the count in the header does not match the entries.
-    """
+    """Yields the entries behind a header of `head` bytes. `entry_at` decodes one, and also returns the offset of the next."""
     at = head
     end = len(data) - 1
     count = 0
@@ -140,10 +132,7 @@ def _encode_entry(entry: bytes | int) -> bytes:
 
 
 def _back_length(size: int, pads: bool) -> bytes:
-    """Encodes the length that follows a listpack entry, with seven bits in each byte.
-
-    With `pads`, the three lengths in `_PADDED_SIZES` get a leading zero byte, as servers before Redis 8.8 expect.
-    """
+    """Encodes the length that follows a listpack entry, with seven bits in each byte."""
     if size < 1 << 7:
         return size.to_bytes(1)
     bits = size.bit_length() + (pads and size in _PADDED_SIZES)

@@ -40,7 +40,7 @@ crc64: Callable[[bytes | memoryview, int], int] = anycrc.Model("CRC64-REDIS").ca
 
 
 class Dialect(NamedTuple):
-    """Describes the variant of RDB that a server reads."""
+    """The variant of RDB that a server reads."""
 
     version: int
     pads: bool  # lengths in listpacks (packed.py)
@@ -51,10 +51,7 @@ class RdbError(ValueError):
 
 
 class UnknownCode(RdbError):
-    """The input has a type or an opcode that Ringwise does not know.
-
-    Nothing behind it can be read, because RDB's records do not tell their lengths.
-    """
+    """The input has an unknown type or opcode. RDB does not tell its length, so nothing behind it can be read."""
 
     def __init__(self, noun: str, code: int, version: int) -> None:
         names = _UNREAD_OF_REDIS if version < VALKEY_9 else _UNREAD_OF_VALKEY
@@ -68,10 +65,8 @@ def require(condition: object, problem: str) -> None:
 
 
 def check_version(version: int) -> None:
-    """Raises RdbError if the RDB version is older than that of Redis 2.6.
-
-    Any later version passes. That is safe, because servers give each new encoding a new type code, and the reader refuses
-    unknown codes.
+    """Raises RdbError if the version is older than that of Redis 2.6. Any later one is safe, because servers give each new
+    encoding a new type code, and the reader refuses unknown codes.
     """
     require(
         version >= REDIS_2_6, f"it has RDB version {version}, and Ringwise reads those from {REDIS_2_6} (Redis 2.6) on"
@@ -79,10 +74,8 @@ def check_version(version: int) -> None:
 
 
 class Reader:
-    """Reads the numbers and strings of an RDB file, up to the offset `end`.
-
-    All methods raise RdbError if the input is damaged. The reader calls `pause` every few milliseconds, so that other work
-    can run.
+    """Reads the numbers and strings of an RDB file up to the offset `end`, and calls `pause` every few milliseconds. All methods
+    raise RdbError if the input is damaged.
     """
 
     def __init__(
@@ -116,19 +109,13 @@ class Reader:
             self.number()
 
     def counted(self) -> range:
-        """Reads the number of items that follow, and returns a range of that length. Raises RdbError if the input is too
-        short for them.
-        """
+        """Reads the number of items that follow, and returns a range of that length."""
         if (count := self.number()) > self.left:
             raise RdbError(f"{count} items are announced, but only {self.left} bytes follow")
         return range(count)
 
     def string(self) -> bytes:
-        """Reads a string, and decompresses it if necessary.
-
-        A string that is longer than `value_bytes_max` plus PACKING_BYTES is skipped. The result is then empty, and
-        `skipped_bytes` has the length of the skipped string.
-        """
+        """Reads a string, and decompresses it if necessary. One that is too long gives b"", and sets `skipped_bytes`."""
         first = self.byte()
         if first in _INTEGER_WIDTHS:
             return b"%d" % self.integer(_INTEGER_WIDTHS[first])
@@ -147,11 +134,7 @@ class Reader:
         return self._inflate(data, size) if first == _COMPRESSED else data
 
     def packed(self, unpack: Callable[[bytes], Iterable[bytes]]) -> Iterator[bytes]:
-        """Reads a string that contains a listpack, a ziplist or an intset, and yields the entries that `unpack` decodes from
-        it.
-
-        Yields nothing if this string, or an earlier string of the same Redis value, was skipped because it was too long.
-        """
+        """Reads a string, and yields the entries that `unpack` decodes from it, unless a string of this value was skipped."""
         data = self.string()
         for entry in () if self.skipped_bytes else unpack(data):
             self.count_item(0)

@@ -31,10 +31,7 @@ _DELIVERIES, _CONSUMERS, _IDS = b"1", b"2", b"3"  # and in a group
 
 
 class Table(Protocol):
-    """Is a sorted scratch table, which may be on disk.
-
-    It serves to reorder the parts of a stream, because RDB and Ringwise store these parts in different orders.
-    """
+    """A sorted scratch table, which may be on disk. RDB and Ringwise store the parts of a stream in different orders."""
 
     def update(self, page: Mapping[bytes, bytes], /) -> None: ...
 
@@ -48,10 +45,8 @@ class Table(Protocol):
 
 
 def read_stream(reader: Reader, revision: int, new_table: Callable[[], Table]) -> Iterator[bytes]:
-    """Reads a stream from RDB, and yields it as *rows*, the byte strings in which Ringwise stores the parts of a stream.
-
-    The entries come first. One row with the stream's last id and counts follows. Then comes each consumer group, with its
-    consumers and pending entries. Raises RdbError if the input is damaged.
+    """Yields the rows of a stream: its entries, its head, and each group with its consumers and pending entries. Raises
+    RdbError.
     """
     length = 0
     first = LEAST_ID
@@ -124,10 +119,8 @@ def _integer_in(text: bytes) -> int:
 
 
 def _entries_up_to(id_: Id, first: Id, head: Head) -> int:
-    """Returns how many entries a consumer group has read if it has delivered up to `id_`, or UNKNOWN.
-
-    Redis 6 did not store that count. The count can be deduced only at the two ends of the stream. `first` is the id of the
-    first entry, and `head` has the last id and the number of added entries.
+    """Returns how many entries a group has read if it has delivered up to `id_`, or UNKNOWN. Redis 6 did not store that count,
+    and it can be deduced only at the two ends of the stream.
     """
     if id_ == head.last or not head.added:
         return head.added
@@ -135,10 +128,8 @@ def _entries_up_to(id_: Id, first: Id, head: Head) -> int:
 
 
 def _read_consumers(reader: Reader, revision: int, group: bytes, unowned: Table) -> Iterator[bytes]:
-    """Reads the pending entries and the consumers of a consumer group, and yields each in Ringwise's encoding.
-
-    RDB lists the pending entries first, without their consumers. So each entry waits in the table `unowned` until its
-    consumer is read.
+    """Yields the rows of a group's consumers and pending entries. RDB lists the entries first, without their consumers, so each
+    waits in `unowned` until its consumer is read.
     """
     left = len(deliveries := reader.counted())
     for _ in deliveries:
@@ -159,11 +150,7 @@ def _read_consumers(reader: Reader, revision: int, group: bytes, unowned: Table)
 
 
 def _read_owned(reader: Reader, consumer: bytes, unowned: Table) -> Generator[bytes, None, int]:
-    """Reads the ids of a consumer's pending entries, and yields each of these entries with the consumer's name appended.
-
-    It takes the encoded entries out of `unowned`, the table of pending entries whose consumer is not yet known. Returns how
-    many entries it has yielded.
-    """
+    """Reads the ids of a consumer's pending entries, takes their rows out of `unowned`, and yields them. Returns their number."""
     for _ in (owned := reader.counted()):
         if not (row := unowned.get(id_ := reader.take(_ID_BYTES))):
             raise RdbError("a consumer of a stream has an entry that is not pending for it")
@@ -187,11 +174,8 @@ def _skip_producers(reader: Reader) -> None:
 
 
 def encode_stream(values: Iterable[bytes], revision: int, pads: bool, table: Table) -> Iterator[bytes]:
-    """Encodes a stream in RDB, and returns the result in pieces.
-
-    `values` are the parts of the stream as Ringwise stores them, in sorted order. `revision` is the version of Redis's stream
-    format: 1, 2 or 3. Redis allows each id only once, so an entry with a repeated id gets the next free id. Raises RdbError
-    if no such id is free.
+    """Encodes a stream's sorted rows in pieces, for the revision 1, 2 or 3. Redis allows each id only once, so an entry with a
+    repeated id gets the next free one. Raises RdbError if none is free.
     """
     writer = _StreamWriter(revision, pads, table)
     for value in values:
@@ -201,11 +185,8 @@ def encode_stream(values: Iterable[bytes], revision: int, pads: bool, table: Tab
 
 
 class _StreamWriter:
-    """Converts a stream from Ringwise's encoding to RDB.
-
-    It puts each encoded piece into a sorted scratch table. The name of a piece in that table is its *place*. Places sort in
-    the order that RDB needs. RDB has a count before each list of items, so the count's place is the common prefix of the
-    items' places. Redis allows each id only once, so a second entry with an id gets the next free id.
+    """Puts each encoded piece of a stream into a sorted table, under its *place*. Places sort as RDB needs the pieces: the place
+    of a count is the common prefix of the places of its items.
     """
 
     def __init__(self, revision: int, pads: bool, table: Table) -> None:
@@ -259,10 +240,7 @@ class _StreamWriter:
         self._table.update({prefix + name: piece})
 
     def _add_consumer(self, group: bytes, consumer: Consumer) -> bytes:
-        """Adds a consumer to the group with the place `group`, unless the consumer was added before.
-
-        Returns the common prefix of the places for the ids of the consumer's pending entries.
-        """
+        """Adds a consumer to the group with the place `group`, once. Returns the prefix of the places of its pending ids."""
         name = rows.consumer_name(group, consumer.name)
         if (ids := group + _CONSUMERS + name + _IDS) not in self._counts:
             active = encode_time(consumer.active_ms) if self._revision >= 3 else b""
@@ -302,11 +280,7 @@ class _StreamWriter:
         self._node_bytes = 0
 
     def _add_heads(self) -> None:
-        """Puts the header of the stream and the header of each consumer group into the table.
-
-        The stream's header has its length and its last id, among other numbers. A group's header has its name, its last
-        delivered id and, from revision 2 of the format on, its count of read entries.
-        """
+        """Puts the header of the stream and that of each group into the table."""
         added = max(self._head.added, self._length)
         head = encode_number(self._length) + _encode_id(max(self._head.last, self._last))
         if self._revision >= 2:

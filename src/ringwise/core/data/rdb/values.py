@@ -49,11 +49,9 @@ _double = Struct("<d")
 
 
 def read_value(reader: Reader, code: int, new_table: Callable[[], Table]) -> tuple[str, Iterator[Member]]:
-    """Begins to read a value with the RDB type code `code`. Returns the name of the value's type, and an iterator that reads
-    the value's members.
+    """Begins to read a value with the type code `code`. Returns the name of its type, and an iterator that reads its members.
 
-    A string has one member. A value that Ringwise cannot store, such as that of a module, is skipped and gives no members.
-    Raises RdbError if the code is unknown, or the input is damaged.
+    A value that Ringwise cannot store, such as that of a module, is skipped and gives no members. Raises RdbError.
     """
     if reader.version >= VALKEY_9 and code == VALKEY_EXPIRING_HASH:
         return "hash", _valkey_fields(reader)
@@ -71,11 +69,8 @@ def read_value(reader: Reader, code: int, new_table: Callable[[], Table]) -> tup
 def encode_value(
     kind: str, members: Callable[[], Iterable[Member]], dialect: Dialect, new_table: Callable[[], Table]
 ) -> tuple[int, Iterator[bytes]]:
-    """Encodes a value of the Redis type `kind` in RDB. Returns the RDB type code, and an iterator over the pieces of the
-    encoding.
-
-    `members` returns the value's members, and may be called twice. If `dialect` describes a server before Redis 7.4, the
-    fields of a hash lose their expiries.
+    """Returns the type code of a value, and the pieces of its encoding. `members` may be called twice. For a server before Redis
+    7.4, the fields of a hash lose their expiries.
     """
     version, pads = dialect
     if kind == "string":
@@ -174,11 +169,7 @@ def _valkey_fields(reader: Reader) -> _Members:
 
 
 def _field_expiry(expiry_ms: int) -> int:
-    """Returns the expiry of a hash field, clamped to the range that Ringwise stores. Raises RdbError if the expiry is
-    negative.
-
-    The range ends in the year 4199, but Valkey allows later times.
-    """
+    """Clamps a field's expiry to the year 4199, since Valkey allows later times. Raises RdbError if it is negative."""
     require(expiry_ms >= 0, "the expiry of a field is no time")
     return min(max(1, expiry_ms), FIELD_EXPIRY_MS_MAX)
 

@@ -31,7 +31,7 @@ REVISIONS_BYTES_MAX = 512 * 1024
 
 
 class Revision(NamedTuple):
-    """Records the edits that made a state of a string from the previous state. Revisions form a chain, newest first."""
+    """The edits that made a state of a string from the previous state. Revisions form a chain, newest first."""
 
     base: bytes  # the checksum of the state before
     edits: list[Edit]
@@ -40,7 +40,7 @@ class Revision(NamedTuple):
 
 
 class LargeString(Indexed):
-    """Is the immutable record of a long string whose value is kept in pages."""
+    """The immutable record of a long string whose value is kept in pages."""
 
     head: bytes
     pages: Pages
@@ -54,11 +54,7 @@ class LargeString(Indexed):
 
 
 def create(head: bytes, pages: Pages, last: Revision | None = None) -> LargeString:
-    """Returns the record of a long string whose value is kept in `pages`, and computes the record's checksum.
-
-    `head` is an ordinary record of the string with an empty value. `last` is the newest link in the string's history of
-    edits.
-    """
+    """Returns the record with this head and value, whose newest revision is `last`."""
     # hot path
     checksum = records.paged_checksum(head, pages.size, pages.hash)
     created = LargeString(b"%b%c%b%b" % (checksum, PAGED, len(head).to_bytes(4, "big"), head))
@@ -75,10 +71,7 @@ def is_paged(record: bytes) -> bool:
 
 
 def as_large(record: bytes) -> LargeString | None:
-    """Returns the record of a long string that is kept in pages (the format `PAGED`) as a `LargeString`.
-
-    Returns None if the record has another format, or is damaged.
-    """
+    """Returns a paged record as a `LargeString`, or None if the record has another form, or is damaged."""
     if type(record) is LargeString:
         return record
     if len(record) <= FORM_AT or record[FORM_AT] != PAGED:
@@ -89,11 +82,10 @@ def as_large(record: bytes) -> LargeString | None:
 
 
 def revised(last: Revision | None, changes: Iterable[tuple[bytes, list[Edit]]], string_bytes: int) -> Revision | None:
-    """Appends changes to a string's history of edits, and returns the newest link of that history.
+    """Appends revisions to the chain that ends with `last`, and returns its new end.
 
-    The history is a linked list with one `Revision` for each change, and `last` is its newest link so far. Each of `changes`
-    is a pair: the checksum of the string's record before the change, and the edits. If the history has grown too large for a
-    string of `string_bytes`, old links are dropped first. The new links are always kept.
+    Each change is the checksum of the record before it, and its edits. If the chain has grown too large for a string of
+    `string_bytes`, old revisions are dropped first. The new ones are always kept.
     """
     size_max = min(max(REVISIONS_BYTES_MIN, string_bytes // REVISIONS_SHARE), REVISIONS_BYTES_MAX)
     if last is not None and last.size > 2 * size_max:
@@ -111,10 +103,8 @@ def revised(last: Revision | None, changes: Iterable[tuple[bytes, list[Edit]]], 
 
 
 def to_keep_value(record: bytes) -> tuple[bytes, Pages] | None:
-    """Splits the record of a long string into a record with an empty value, and the value in pages.
-
-    A change of the expiry then has to send only the first part. Returns None unless the record has exactly one value, which
-    is long or is already kept in pages.
+    """Splits a record with one long value into its head and its pages, so that a change of the expiry has to send only the head.
+    Returns None for any other record.
     """
     if (large := as_large(record)) is not None:
         return large.head, large.pages
@@ -127,11 +117,7 @@ def to_keep_value(record: bytes) -> tuple[bytes, Pages] | None:
 
 
 def with_head(record: bytes, head: bytes, pages: Pages) -> bytes:
-    """Returns the new record of a long string after a change that left the value alone, such as a new expiry.
-
-    `record` is the old record, and `pages` is its value. `head` is the new record with an empty value. If the change was a
-    deletion, the result is `head` alone.
-    """
+    """Returns a long string after a change of only its head, such as a new expiry. After a deletion, that is `head` alone."""
     if any(each.tombstone for each in records.unpack(head).siblings):
         return head
     last = record.last if isinstance(record, LargeString) else None
@@ -141,10 +127,8 @@ def with_head(record: bytes, head: bytes, pages: Pages) -> bytes:
 def merge(
     a: bytes, b: bytes, join: Callable[[Record, Record], Record], generic: Callable[[bytes, bytes], bytes]
 ) -> bytes:
-    """Merges two records of a key, of which at least one is a long string that is kept in pages.
-
-    Usually one record supersedes the other. To find that out cheaply, `join` merges the two states without their values. If
-    neither supersedes the other, both are converted to records without pages, and `generic` merges those.
+    """Merges two records of which at least one is paged. `join` merges their states without the values, to see cheaply whether
+    one supersedes the other. If neither does, `generic` merges their ordinary forms.
     """
     if a[:CHECKSUM_BYTES] == b[:CHECKSUM_BYTES]:
         return a

@@ -16,10 +16,7 @@ _ZEROS = bytes(PAGE_BYTES)  # all empty pages share it
 
 
 class Pages:
-    """Is an immutable string that is kept in pages. All pages but the last are full.
-
-    `hash` is the XOR of the hashes of the pages, each seeded with the page's number.
-    """
+    """An immutable string in pages, all full but the last. `hash` is the XOR of their hashes, each seeded with its number."""
 
     __slots__ = ("all", "hash", "size")
 
@@ -46,10 +43,7 @@ class Pages:
         return b"".join(pages)
 
     def edited(self, edits: Iterable[tuple[int, bytes | memoryview]]) -> Pages:
-        """Returns a new string with the edits applied in their order. It shares all untouched pages with this string.
-
-        Each edit is an offset, and the bytes to write there. Zero bytes fill any gap before the offset.
-        """
+        """Returns a new string with the edits applied in their order. It shares all untouched pages with this one."""
         # hot path
         old = self.all
         pages = self.all.copy()

@@ -39,11 +39,7 @@ def is_patch(record: bytes) -> bool:
 
 
 def since(base: bytes, record: LargeString) -> bytes | None:
-    """Returns a *patch*, the encoded edits that turn an earlier state of a long string into `record`.
-
-    `base` is the checksum of that earlier state. Returns None if the history of edits in `record` does not contain that
-    state.
-    """
+    """Returns the patch from the state with the checksum `base` to `record`, or None if `record` does not remember that state."""
     # hot path
     revisions: list[tuple[bytes, list[Edit]]] = []
     revision = record.last
@@ -58,22 +54,17 @@ def since(base: bytes, record: LargeString) -> bytes | None:
 
 
 def for_reader(record: LargeString, checksum: bytes, reader: Progress) -> bytes:
-    """Returns the answer to a node that reads a long string, and whose own copy has the different checksum `checksum`.
-
-    The answer is a *patch*, the edits that turn that copy into `record`. If these edits are not known, the answer is the
-    whole record. `reader` says which writes the node has seen. If it has seen all writes of `record`, it gets a patch without
-    edits.
+    """Returns the answer to a reader whose copy has another `checksum`: a patch if possible, and else the whole record. A reader
+    that has seen all writes of `record` gets a patch without edits.
     """
     is_ahead = reader.includes(Progress.of(records.unpack(record.head)))
     return since(record[:CHECKSUM_BYTES] if is_ahead else checksum, record) or record
 
 
 def expanded(record: bytes, answer: bytes) -> bytes:
-    """Returns the whole record for which an owner's `answer` to a read stands.
+    """Returns the whole record for which an owner's `answer` stands, which may be a patch of the reader's `record`.
 
-    The answer may be a *patch*, a list of edits to a long string. A patch is applied to `record`, the reading node's own
-    copy. If that copy already has all writes of the owner, it is returned unchanged. Raises RecordDamaged if the patch does
-    not fit the copy.
+    If that has all writes of the owner already, it is the result. Raises RecordDamaged if the patch does not fit.
     """
     if not is_patch(answer):
         return answer
@@ -84,10 +75,8 @@ def expanded(record: bytes, answer: bytes) -> bytes:
 
 
 def applied(record: bytes, patch: bytes) -> LargeString | None:
-    """Applies a *patch*, a list of edits to a long string, to the record, and returns the new record.
-
-    Returns None if the patch was not made for this record. Raises RecordDamaged if the patch is malformed, or if the result
-    lacks the checksum that the patch announces.
+    """Returns the patched record, or None if the patch was made for another one. Raises RecordDamaged if the patch is malformed,
+    or does not lead to its checksum.
     """
     # hot path
     content = _decode(patch)
@@ -106,11 +95,9 @@ def applied(record: bytes, patch: bytes) -> LargeString | None:
 
 
 def rebuilt(record: bytes, patch: bytes) -> bytes:
-    """Returns the record to which a *patch*, a list of edits to a long string, leads.
+    """Returns the record to which a patch leads, or b"" if it cannot be made.
 
-    It tries the edits on each value in `record`, and on the empty string. So it works even if `record` has changed since the
-    patch was made, as long as the original value is still among its siblings. Returns b"" if no result has the checksum that
-    the patch announces.
+    It tries the edits on each value in `record`, and on the empty string. So it works while the original value is a sibling.
     """
     content = _decode(patch)
     edits = [edit for _, edits in content.revisions for edit in edits]
@@ -123,10 +110,7 @@ def rebuilt(record: bytes, patch: bytes) -> bytes:
 
 
 def value_to_patch(record: bytes) -> bytes | None:
-    """Returns the value to which the first edit in place, such as a `SETRANGE`, applies: the newest value in the record.
-
-    Returns None if the record has no value, or has another format than `PLAIN` or `GENERAL`, as a collection does.
-    """
+    """Returns the newest value of a plain or general record, to which a first edit applies, or None if there is none."""
     newest = newest_of(records.unpack(record).siblings) if record and record[FORM_AT] in (PLAIN, GENERAL) else None
     return None if newest is None else newest.value
 
@@ -136,10 +120,7 @@ def head_in(patch: bytes) -> bytes:
 
 
 def is_in(record: bytes, patch: bytes) -> bool:
-    """Returns whether `record` has already seen all writes of the state to which `patch` leads.
-
-    A *patch* is a list of edits to a long string.
-    """
+    """Returns whether `record` has already seen all writes of the state to which `patch` leads."""
     if not record:
         return False
     state = as_indexed(record) or records.unpack(head_of(record))

@@ -27,11 +27,8 @@ COLLECTION_TYPES = (SET_TYPE, HASH_TYPE, SORTED_TYPE, LIST_TYPE, STREAM_TYPE)
 
 
 def as_json(collection: Sibling, siblings: Sequence[Sibling], wall_ms: int) -> Sibling:
-    """Returns a copy of `collection` whose value is the collection's members in JSON, and whose content type is a public
-    media type.
-
-    `collection` is a placeholder version that stands for the whole collection. The members come from `siblings`. A
-    HyperLogLog keeps its value, and only gets its media type.
+    """Returns the version `collection`, which stands for a whole collection, with its media type and with its members from
+    `siblings` as its value. A HyperLogLog keeps its value.
     """
     if collection.content_type == hyperloglog.ESTIMATE:
         return structs.replace(collection, content_type=ESTIMATE_TYPE)

@@ -57,19 +57,13 @@ Combine: TypeAlias = Callable[[Sequence[Operand], Aggregate], Combination]
 
 
 def set_in(record: bytes, wall_ms: int) -> Operand | None:
-    """Returns the set in a record as an operand for a union, an intersection or a difference.
-
-    An absent key gives an empty set. Returns None if the key has another type.
-    """
+    """Returns the set in a record as an operand. An absent key gives an empty set, and a key of another type None."""
     members = reading.members(record, wall_ms)
     return None if members is None else Operand(members, None, size_of(record) if members else 0)
 
 
 def any_set_in(record: bytes, wall_ms: int) -> Operand | None:
-    """Returns the set or sorted set in a record as an operand for a union, an intersection or a difference.
-
-    An absent key gives an empty set. Returns None if the key has another type.
-    """
+    """Does as `set_in`, and also takes a sorted set."""
     if (operand := set_in(record, wall_ms)) is not None:
         return operand
     scores = reading.scores(record, wall_ms)
@@ -97,11 +91,9 @@ def union(operands: Sequence[Operand], aggregate: Aggregate) -> Combination:
 
 
 def intersection(operands: Sequence[Operand], aggregate: Aggregate) -> Combination:
-    """Returns the intersection of the operands, in which `aggregate` combines the weighted scores of each member.
+    """Returns a candidate for each member of the smallest operand.
 
-    The result lists each member of the smallest operand. The score is None if another operand lacks the member. An infinite
-    score with the weight 0 is treated as in Redis. In the smallest operand, it counts as 0. In any other operand, it resets
-    the sum so far to 0.
+    As in Redis, an infinite score with the weight 0 counts as 0 in that operand, and in any other resets the sum so far to 0.
     """
     least, *others = sorted(operands, key=lambda each: (each.is_excerpt, len(each.members)))
 

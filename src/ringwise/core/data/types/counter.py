@@ -71,25 +71,17 @@ Number: TypeAlias = int | Decimal
 
 
 def is_value(sibling: Sibling) -> bool:
-    """Returns whether a version is a string value or a key's tombstone, rather than a part of a collection, a HyperLogLog, an
-    increment or an expiry.
-    """
+    """Returns whether a version is a string value or a key's tombstone, which are the versions that can be a base."""
     return sibling.content_type[:1] != "\0"
 
 
 def session_actor(session: bytes) -> bytes:
-    """Returns the *actor*, the writer's id in version vectors, under which the increments of a client's session are stored.
-
-    A session is an actor of its own, because the client numbers these increments itself.
-    """
+    """Returns the actor of a client's session. It is one of its own, because the client numbers its increments itself."""
     return SESSION_PREFIX + blake2b(session, digest_size=ACTOR_BYTES - len(SESSION_PREFIX)).digest()
 
 
 def is_session(actor: bytes) -> bool:
-    """Returns whether an *actor*, a writer's id in version vectors, stands for a client's session rather than a node.
-
-    The actors of sessions begin with SESSION_PREFIX, and no node id does.
-    """
+    """Returns whether an actor stands for a client's session rather than a node."""
     return actor.startswith(SESSION_PREFIX)
 
 
@@ -126,10 +118,7 @@ def _newest(versions: Sequence[Sibling]) -> Sibling | None:
 
 
 def age_key(sibling: Sibling) -> tuple[object, ...]:
-    """Returns the key that sorts versions from oldest to newest: by timestamp, then by their ids (actor, counter).
-
-    If two different versions ever have the same id, their other attributes decide.
-    """
+    """Returns the key that sorts versions from oldest to newest: by stamp, then by dot, then by their other attributes."""
     return sibling.stamp, *order(sibling)
 
 
@@ -139,11 +128,10 @@ def register_of(siblings: Sequence[Sibling]) -> Sibling | None:
 
 
 def _without_extended_remainders(siblings: Sequence[Sibling]) -> Sequence[Sibling]:
-    """Returns the siblings without each tombstone of an expired value whose expiry a later `EXPIRE` or `PERSIST` has changed.
+    """Returns the siblings without the remainders (V12) whose expiry a later `EXPIRE` or `PERSIST` has changed.
 
-    To save space, a node may replace an expired value by a tombstone with the same expiry (V12). A later `EXPIRE` or
-    `PERSIST` cannot have seen that value. So the command was meant for an older, concurrent value, which the tombstone must
-    no longer hide.
+    That command cannot have seen the expired value. So it was meant for an older, concurrent one, which must no longer be
+    hidden.
     """
     return [
         each
@@ -153,19 +141,14 @@ def _without_extended_remainders(siblings: Sequence[Sibling]) -> Sequence[Siblin
 
 
 def expiry_of(version: Sibling, siblings: Sequence[Sibling]) -> int:
-    """Returns when a version expires, in wall milliseconds, or 0 for never.
-
-    That is the version's own expiry, unless the siblings have a newer expiry from `EXPIRE` or `PERSIST`.
-    """
+    """Returns when a version expires, in wall milliseconds, or 0 for never. A newer register overrides its own expiry."""
     register = register_of(siblings)
     return register.expiry_ms if register is not None and register.stamp > version.stamp else version.expiry_ms
 
 
 def collection_expiry(siblings: Sequence[Sibling], wall_ms: int) -> int:
-    """Returns when a collection expires, in wall milliseconds, or 0 for never.
-
-    An expiry that has already passed gives 0. It has removed only the members from before that time, and later members form a
-    new collection without an expiry.
+    """Returns when a collection expires, in wall milliseconds, or 0 for never. An expiry that has passed gives 0, because later
+    members form a new collection.
     """
     register = register_of(siblings)
     return register.expiry_ms if register is not None and not has_expired(register.expiry_ms, wall_ms) else 0
@@ -181,70 +164,41 @@ def found_nothing(version: Sibling) -> bool:
 
 
 def deleted_stamp(siblings: Iterable[Sibling]) -> int:
-    """Returns the timestamp of the newest `DEL` tombstone, or 0 if there is none.
-
-    If the key is a collection, members with an earlier timestamp count as deleted.
-    """
+    """Returns the stamp of the newest `DEL` tombstone, or 0. Members with an earlier stamp count as deleted."""
     return max([each.stamp for each in siblings if each.tombstone and each.value], default=0)
 
 
 def cut_of_value(version: Sibling) -> int:
-    """Returns the *cut* that a string value or a tombstone sets for a hash or sorted set under the same key.
-
-    The cut is a timestamp. If a field's counter began before the cut, its increments no longer count. Usually the cut is the
-    timestamp of `version`. The tombstone of a `DEL` that found the key absent stores the previous cut, which is then the
-    result.
-    """
+    """Returns the cut that a value or a tombstone sets for the fields of a hash or sorted set under the same key (or_map.py)."""
     return cut_in(version.value) or 0 if found_nothing(version) else version.stamp
 
 
 def base_tag(base: Sibling) -> bytes:
-    """Returns the *tag* for increments that add to the version `base`. A tag is the prefix of an increment's value, and says
-    to what the increment adds.
-
-    Usually the tag contains the id of `base`. The tombstone of a `DEL` that found the key absent stores the counter's
-    previous tag, which is then the result.
-    """
+    """Returns the tag of the contributions that add to `base`."""
     if base.tombstone and found_nothing(base):
         return base.value[_CUT_TAG_BYTES:]
     return b"\1" + entries.pack(base.actor, base.counter)
 
 
 def cut_tag(cut: int) -> bytes:
-    """Returns the *tag* for increments of a counter that began at zero. A tag is the prefix of an increment's value, and says
-    to what the increment adds.
-
-    `cut` is the time at which the previous value expired or was deleted, or 0.
-    """
+    """Returns the tag of the contributions to a counter that began at zero after `cut`."""
     return b"\0" + cut.to_bytes(8, "big")
 
 
 def cut_in(tagged: bytes) -> int | None:
-    """Returns the time after which a counter began at zero, because its previous value had expired or was deleted.
-
-    `tagged` begins like the value of an increment, with a prefix that says to what the increment adds. Returns None if that
-    prefix names a stored value instead of a time.
-    """
+    """Returns the cut in the tag with which `tagged` begins, or None if the tag names a base."""
     return int.from_bytes(tagged[1:_CUT_TAG_BYTES], "big") if tagged[:1] == b"\0" else None
 
 
 def amount_in(tagged: bytes) -> bytes:
-    """Returns the amount of an increment, still encoded.
-
-    `tagged` is the increment's value: a prefix that says to what the increment adds, followed by the amount.
-    """
+    """Returns the encoded amount behind the tag in a contribution's value."""
     return tagged[_BASE_TAG_BYTES if tagged[0] else _CUT_TAG_BYTES :]
 
 
 def last_of_each_actor(contributions: list[Sibling]) -> list[Sibling]:
     """Returns only the latest contribution of each actor.
 
-    An *actor* is a node or a client's session that writes. A *contribution* is a version with the sum of all that one actor
-    has added to a counter.
-
-    The list may have several contributions of one actor, for two reasons. A node that has missed a change still has the
-    previous contribution (V3). And if a client repeats an increment of its session, two nodes may write that increment at
-    different times.
+    A node that has missed a change still has the previous one (V3). And two nodes may write the same increment of a session.
     """
     if len(contributions) < 2:
         return contributions
@@ -257,11 +211,7 @@ def last_of_each_actor(contributions: list[Sibling]) -> list[Sibling]:
 
 
 def _last_end(siblings: Sequence[Sibling], wall_ms: int) -> int:
-    """Returns the timestamp of the key's latest deletion or expiry, as far as the siblings show it.
-
-    If a counter began at zero after this timestamp, its increments count. That holds even if the node that wrote them had not
-    seen the deletion or expiry.
-    """
+    """Returns the stamp of the key's latest deletion or expiry. A counter with a later origin counts, whatever its tag."""
     base = base_of(siblings)
     register = register_of(siblings)
     ends = [stamp_at(cut_in(each.value) or 0) for each in siblings if each.content_type == CONTRIBUTION]
@@ -274,12 +224,7 @@ def _last_end(siblings: Sequence[Sibling], wall_ms: int) -> int:
 
 
 class VisibleValue:
-    """Is the string or counter that a key shows at `wall_ms`, without regard to collections. `GET` shows it, and `INCR` adds
-    to it.
-
-    A counter consists of a *base*, which is the newest stored value if there is one, and of increments, which are separate
-    versions.
-    """
+    """The string or counter that a key shows at `wall_ms`, without regard to collections."""
 
     __slots__ = ("base", "contributions", "expiry_ms", "is_alone", "tag")
 
@@ -333,10 +278,7 @@ class VisibleValue:
 
     @property
     def version(self) -> Sibling | None:
-        """Returns the value as one version, with its increments and its expiry applied, or None if the key is absent.
-
-        The version has the id and the timestamp of the newest increment, or those of the base if there is no increment.
-        """
+        """Returns the value as one version, with the dot and stamp of its newest part, or None if the key is absent."""
         base = self.base
         newest = _newest(self.contributions) if self.contributions else None
         if newest is None:
@@ -392,10 +334,7 @@ def add(a: Number, b: Number) -> Number:
 
 
 def total_of(value: bytes | None, amounts: Sequence[bytes]) -> Number:
-    """Returns the sum of a base value and the amounts that were added to it, all given as text. A base of None counts as 0.
-
-    Raises NotANumber if a text is no number.
-    """
+    """Returns the sum of a base value, or of 0 for None, and the amounts. Raises NotANumber if a text is no number."""
     total: Number = number_of(value) if value is not None else 0
     for amount in amounts:
         total = add(total, number_of(amount))
@@ -427,10 +366,8 @@ class HasNumber(Protocol):
 
 
 def checked_sum(counter: HasNumber, amount: Number, not_a_number: type[NotANumber] = NotANumber) -> Number:
-    """Returns the counter's value plus `amount`, without changing the counter.
-
-    Raises `not_a_number` if the value is no number, or if `amount` is an integer and the value is not. Raises NumberOverflow
-    if the sum is out of range. After either error, the caller must write nothing.
+    """Returns the counter's value plus `amount`. Raises NumberOverflow if the sum is out of range, and `not_a_number` if the
+    value is no number, or is no integer although `amount` is.
     """
     try:
         before = counter.number
@@ -448,10 +385,8 @@ def checked_sum(counter: HasNumber, amount: Number, not_a_number: type[NotANumbe
 
 
 def with_contributions(version: Sibling, siblings: Sequence[Sibling]) -> tuple[Sibling, list[Sibling]]:
-    """Returns a copy of `version` with its increments and its expiry applied, and the siblings that store these increments
-    and expiries.
-
-    The caller writes the copy as a new version, which replaces those siblings (V5).
+    """Returns `version` with its contributions and its register applied, and the siblings that store these. The caller writes
+    the result as a new version, which replaces those siblings (V5).
     """
     tag = base_tag(version)
     contributions = [each for each in siblings if each.content_type == CONTRIBUTION and each.value.startswith(tag)]

@@ -87,7 +87,6 @@ def of_elements(elements: Iterable[bytes]) -> bytes:
 
 
 def union(values: Sequence[bytes]) -> bytes:
-    """Returns the encoded HyperLogLog that has the elements of all given HyperLogLogs."""
     if len(values) == 1:
         return values[0]
     runs: dict[int, int] = {}
@@ -136,10 +135,7 @@ def count(value: bytes) -> int:
 
 
 def _sigma(x: float) -> float:
-    """Computes the function sigma of Ertl 2017, which corrects a HyperLogLog's estimate for the registers that are 0.
-
-    `x` is the share of these registers.
-    """
+    """Computes Ertl's sigma, which corrects the estimate for the share `x` of registers that are 0."""
     if x == 1.0:
         return inf
     y = 1.0
@@ -154,11 +150,7 @@ def _sigma(x: float) -> float:
 
 
 def _tau(x: float) -> float:
-    """Computes the function tau of Ertl 2017, which corrects a HyperLogLog's estimate for the registers that have the
-    greatest possible value.
-
-    `x` is the share of all other registers.
-    """
+    """Computes Ertl's tau, which corrects the estimate for the full registers. `x` is the share of all others."""
     if x in (0.0, 1.0):
         return 0.0
     y = 1.0
@@ -206,10 +198,7 @@ def is_redis_dense(text: bytes) -> bool:
 
 
 def as_redis_dense(text: bytes) -> bytes | None:
-    """Converts a HyperLogLog in Redis's sparse or dense encoding to the dense string that `GET` shows.
-
-    Returns None if the text is no valid HyperLogLog.
-    """
+    """Converts either of Redis's encodings to the dense string that `GET` shows, or returns None if the text is invalid."""
     if not text.startswith(b"HYLL\1"):
         return _REDIS_HEAD + text[len(_REDIS_HEAD) :] if is_redis_dense(text) else None
     registers = bytearray()
@@ -256,11 +245,7 @@ def _spread(runs: dict[int, int]) -> bytes:
 
 
 def _packed(registers: bytes) -> bytes:
-    """Packs the registers of a HyperLogLog from one byte each into six bits each, in Redis's dense layout.
-
-    Redis has register 0 in the lowest bits of the first byte. Base64 packs six-bit values in the opposite order, so this
-    function decodes the reversed registers as base64, and reverses the result.
-    """
+    """Packs registers into six bits each. Redis has the opposite order of base64, so input and output are reversed."""
     return a2b_base64(registers[::-1].translate(_FROM_RUN))[::-1]
 
 
@@ -282,10 +267,7 @@ def unexpired(siblings: Sequence[Sibling], wall_ms: int) -> list[Sibling]:
 
 
 def as_version(siblings: Sequence[Sibling], wall_ms: int) -> Sibling | None:
-    """Returns one version with the union of all HyperLogLogs among the siblings that are neither expired nor deleted.
-
-    Its value is the string that `GET` shows. Returns None if there is no such HyperLogLog.
-    """
+    """Returns one version whose value is the string that `GET` shows, or None if the siblings have no living HyperLogLog."""
     versions = unexpired(siblings, wall_ms)
     if not versions:
         return None
@@ -296,11 +278,8 @@ def as_version(siblings: Sequence[Sibling], wall_ms: int) -> Sibling | None:
 
 
 def replaced_versions(siblings: Sequence[Sibling], wall_ms: int) -> list[Sibling]:
-    """Returns the siblings that a new write of a HyperLogLog replaces.
-
-    These are all siblings, with three exceptions. An expiry stays if it has not passed. The tombstone of the last `DEL`
-    stays. The tombstones that removals from a collection have left stay, too, because a collection under the same key still
-    needs them.
+    """Returns the siblings that a new write of a HyperLogLog replaces: all but the expiries that have not passed, the tombstone
+    of the last `DEL`, and the member tombstones, which a collection under the same key still needs.
     """
     deleted = deleted_below(siblings)
     return [

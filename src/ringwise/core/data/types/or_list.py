@@ -53,11 +53,9 @@ _NONE: Mapping[SortKey, Row] = {}
 
 
 class Elements:
-    """Is an immutable view of the elements of a list, from left to right.
+    """An immutable view of the elements of a list, from left to right.
 
-    Each element is stored in an *entry*, which is a version with the element's bytes and its sort key. A *sort key* is a byte
-    string that serves as the element's sort key. Unlike an index, it never changes. A *row* has all concurrent entries of one
-    sort key. A *member tombstone* is a version that records only that elements were removed, and when.
+    An *entry* is a version with an element and its sort key. A *row* has all concurrent entries of one sort key.
     """
 
     __slots__ = ("_fields", "_has_concurrent", "_others", "_rows", "size")
@@ -72,11 +70,10 @@ class Elements:
         others: Sequence[Sibling],
         fields: Fields | None = None,
     ) -> None:
-        """Wraps the rows of a list. `has_concurrent` says that a row may have several entries.
+        """`has_concurrent` says that a row may have several entries. `others` are the key's versions that are no entries.
 
-        `others` are the key's versions that are no entries. `fields` is a slower view of the same list, which handles
-        deletions and expiries of the key. Without `fields`, `others` may contain only member tombstones with an empty value,
-        and expiries that have not passed.
+        `fields` is a slower view of the same list, which handles deletions and expiries of the key. Without it, `others` may
+        have only empty member tombstones, and expiries that have not passed.
         """
         self._rows = rows
         self.size = rows.size
@@ -86,9 +83,7 @@ class Elements:
 
     @classmethod
     def of(cls, record: bytes, wall_ms: int) -> Self | None:
-        """Returns the list in a record as it is at `wall_ms`. The list is empty if the key is absent. Returns None if the key
-        has another type.
-        """
+        """Returns the list in a record. An absent key gives an empty list, and a key of another type None."""
         # hot path
         others: Sequence[Sibling]
         if (indexed := as_indexed(record)) is None:
@@ -116,11 +111,7 @@ class Elements:
 
     @classmethod
     def _by_fields(cls, record: bytes, wall_ms: int) -> Self | None:
-        """Returns the list in a record, or None if the key has another type.
-
-        It reads the list like a hash whose field names are the sort keys. That is slower than the usual way of `of`, but it
-        handles expiries, deletions and concurrent versions.
-        """
+        """Does as `of` by reading the list as a hash. That is slower, but handles expiries, deletions and concurrent versions."""
         if not reading.allows_type(cls.kind.entry, record, wall_ms):
             return None
         fields = reading.fields_in(cls.kind, record, wall_ms)
@@ -141,10 +132,7 @@ class Elements:
         return self._rows.entries(0, self.size)
 
     def as_tree(self) -> ListRows:
-        """Returns the rows of the list as `ListRows`, the tree in which large lists are kept.
-
-        If the list is not yet such a tree, a new tree is built with only the visible entry of each row.
-        """
+        """Returns the rows as the tree of a large list. For a small list, it builds one from the visible entries."""
         if isinstance(self._rows, ListRows):
             return self._rows
         return ListRows.of({sort_key_of(each): (each,) for each in self.each_entry()}, Snapshot())
@@ -175,9 +163,8 @@ class Elements:
         return self._rows.count_before(sort_key)
 
     def find(self, element: bytes, start: int, end: int, backwards: bool = False) -> Iterator[tuple[int, Sibling]]:
-        """Yields the index and the entry of each occurrence of `element`, from index `start` up to, but not including, `end`.
-
-        Most other entries cost no Python code, because a byte search in C skips them.
+        """Yields the index and the entry of each occurrence of `element` with start <= index < end. Most of the search runs in
+        C.
         """
         ending = _BEFORE_ELEMENT + element
         for each in self._rows.entries(start, end, backwards, ending):
@@ -185,15 +172,11 @@ class Elements:
                 yield self.index_of(sort_key_of(each)), each
 
     def change(self, adds: bool, removed: Sequence[Sibling]) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
-        """Returns the versions that a change of the list writes beside its new entries, and all versions that the change
+        """Returns the (content type, value) pairs that a change writes beside its new entries, and all versions that it
         replaces.
 
-        The versions to write are pairs of content type and value. `adds` says whether the change adds entries, and `removed`
-        has the entries that it removes.
-
-        A change that only removes writes a member tombstone, because the newest timestamp in the key's record must never
-        decrease. If the change empties the list, it also replaces the expiry, so that a later list under this key begins
-        without one.
+        A change that only removes writes a member tombstone, because the greatest stamp must not fall. One that empties the list
+        also replaces the expiry, so that a later list under this key begins without one.
         """
         # hot path
         fields = self._fields
@@ -224,31 +207,21 @@ def element_of(entry: Sibling) -> bytes:
 
 
 def span(start: int, stop: int, size: int) -> tuple[int, int]:
-    """Converts a Redis range, whose indexes are inclusive and may be negative, to (first index, last index + 1) in a list of
-    `size` elements.
-    """
+    """Converts a Redis range, whose indexes are inclusive and may be negative, to (first index, last index + 1)."""
     first = min(size, max(0, start + size if start < 0 else start))
     return first, max(first, min(size, 1 + (stop + size if stop < 0 else stop)))
 
 
 def tag_of(writer: bytes, stamp: int) -> bytes:
-    """Returns the 8 bytes that one write appends to the sort key of each list element that it adds.
-
-    These bytes give the elements of concurrent pushes different sort keys. The last byte is never 0, because sort keys are
-    compared as fractions, in which trailing zeros would make no difference.
-    """
+    """Returns the tag of a write. Its last byte is never 0, because trailing zeros make no difference in a fraction."""
     return (xxh3_64_intdigest(writer + stamp.to_bytes(8, "big")) | 1).to_bytes(_TAG_BYTES, "big")
 
 
 def pushed(
     end: Sibling | None, left: bool, stamp: int, tag: bytes, elements: Iterable[bytes]
 ) -> list[tuple[str, bytes]]:
-    """Returns the content type and the value of a new version for each element that is pushed at the left or the right end of
-    a list.
-
-    `end` is the version of the element that is now at that end, or None if the list is empty. Each new value contains a sort
-    key that lies beyond `end`. The sort key is made from the write's timestamp `stamp`, and ends with `tag`, which is unique
-    to the write.
+    """Returns the content type and the value of a new entry for each pushed element. Their sort keys lie beyond that of `end`,
+    the entry that is now at that end of the list.
     """
     # hot path
     sign = -1 if left else 1
@@ -286,10 +259,8 @@ def bounds_of_pushes(stamp: int) -> tuple[SortKey, SortKey]:
 
 
 def inside(lower: Sibling, upper: Sibling, tag: bytes) -> SortKey:
-    """Returns the sort key for a list element that is inserted between the neighbours `lower` and `upper`.
-
-    The key ends with `tag`, which is unique to the write. The key is close to that of the newer neighbour, which leaves most
-    of the gap free for a series of insertions in one direction.
+    """Returns the sort key for an element between two neighbours. It is close to that of the newer neighbour, which leaves most
+    of the gap for a series of insertions in one direction.
     """
     size = _PATH_BYTES
     low = sort_key_of(lower)
@@ -302,11 +273,7 @@ def inside(lower: Sibling, upper: Sibling, tag: bytes) -> SortKey:
 
 
 def is_sort_key(sort_key: bytes, flags: int) -> bool:
-    """Returns whether a node can have made `sort_key` as the sort key of a list element.
-
-    `flags` is not 0 if the element was inserted, overwritten or copied. Only then may the key be longer than usual. A valid
-    key also leaves room for further keys on both sides.
-    """
+    """Returns whether a node can have made this sort key, and it leaves room on both sides. It may be long only with `flags`."""
     is_far = abs(_path(sort_key, _PATH_BYTES) - _MIDDLE) > _MIDDLE // 2
     longer = len(sort_key) - _PATH_BYTES - _TAG_BYTES
     return (longer >= 0 if flags else not longer) and sort_key[-1] != 0 and not is_far

@@ -58,7 +58,7 @@ from ringwise.core.hybrid_clock import stamp_at
 
 
 class Kind(msgspec.Struct, frozen=True):
-    """Describes a collection type by its names, and by the content types of its versions."""
+    """A collection type: its names, and the content types of its versions."""
 
     name: str  # in the reply of TYPE
     entry: str
@@ -94,9 +94,7 @@ Payload: TypeAlias = bytes  # of a hash: the value; of a sorted set: the score, 
 
 
 def pack_field(field: bytes, rest: bytes = b"") -> bytes:
-    """Encodes the value of a version that belongs to one field of a collection: the length of the name `field`, that name,
-    and `rest`.
-    """
+    """Encodes the value of a field's version: the length of the field's name, that name, and `rest`."""
     return _length.pack(len(field)) + field + rest
 
 
@@ -111,11 +109,7 @@ def amount_of(contribution: Sibling) -> Payload:
 
 
 def cut_of(contribution: Sibling) -> int | None:
-    """Returns the *cut* that is stored in an increment of a field: the timestamp after which the field's counter began at
-    zero.
-
-    Returns None if the increment instead adds to a value that `HSET` or `ZADD` has written.
-    """
+    """Returns the cut in a contribution's tag, or None if the tag names an entry."""
     # hot path
     value = contribution.value
     at = _LENGTH_BYTES + _length.unpack_from(value)[0]
@@ -123,10 +117,7 @@ def cut_of(contribution: Sibling) -> int | None:
 
 
 def entry_of(name: bytes, payload: Payload, field: Field | None = None) -> bytes:
-    """Returns the encoded value of a new entry, the version with which `HSET` or `ZADD` sets the field `name` to `payload`.
-
-    `field` is the field's previous state. The entry notes whether that state was ever incremented.
-    """
+    """Returns the value of a new entry. It notes whether `field`, the previous state, was ever incremented."""
     return pack_field(name, (_ADDED_TO if field is not None and field.was_added_to else _PLAIN) + payload)
 
 
@@ -156,8 +147,7 @@ def score_in(entry: Sibling) -> float:
 def score_in_row(versions: Sequence[Sibling]) -> float | None:
     """Returns the score of a sorted set's member, or None if the member is removed.
 
-    `versions` are all versions of that member. They must be sorted, and there must be at least one. The caller must know that
-    no deletion or expiry of the whole key affects them.
+    `versions` are all its versions, sorted, and at least one. No deletion or expiry of the whole key may affect them.
     """
     # hot path
     scores: list[float] = []
@@ -186,11 +176,7 @@ def score_in_row(versions: Sequence[Sibling]) -> float | None:
 
 
 def plain_scores(siblings: Sequence[Sibling], wall_ms: int) -> dict[bytes, float] | None:
-    """Returns the scores of a sorted set by member, in the common case that is quick to read.
-
-    In that case, each member has exactly one version, which `ZADD` has written, and the siblings show no deletion or passed
-    expiry of the key. Returns None in any other case, and the caller then uses `Fields`.
-    """
+    """Returns the scores by member if each member has just one entry, and the key no deletion or passed expiry. Else None."""
     # hot path
     role = SORTED.entry
     found = {
@@ -208,20 +194,14 @@ def plain_scores(siblings: Sequence[Sibling], wall_ms: int) -> dict[bytes, float
 
 
 class Field:
-    """Is the state of one field of a hash, or of one member of a sorted set, as computed from its versions.
-
-    An *entry* is a version that `HSET` or `ZADD` has written. `base` is the newest entry, and `counted` has the increments
-    that add to it.
+    """The state of one field of a hash, or of one member of a sorted set. `base` is its newest entry, and `counted` has the
+    contributions that add to it.
     """
 
     __slots__ = ("_contributions", "_kind", "base", "counted", "ended", "expiry_ms", "tag", "versions")
 
     def __init__(self, kind: Kind, versions: Sequence[Sibling], cut: int, wall_ms: int = 0) -> None:
-        """Computes the field's state at `wall_ms` from its versions.
-
-        `cut` is the timestamp of the whole key's last deletion or expiry. If the field has no entry, increments count only if
-        they began from zero at or after that time.
-        """
+        """Computes the field's state at `wall_ms`. `cut` is that of the whole key."""
         # hot path
         self._kind = kind
         self.versions = versions
@@ -260,13 +240,10 @@ class Field:
             self._apply(expiry, added, cut, wall_ms)
 
     def _apply(self, expiry: Sibling, added: list[Sibling], cut: int, wall_ms: int) -> None:
-        """Applies `expiry`, the newest version that sets an expiry for this field. It is ignored if it is older than the
-        field's value.
+        """Applies the field's newest expiry, unless that is older than its value. `added` has all its contributions.
 
-        If the time of the expiry is still to come, it is stored in `expiry_ms`. Otherwise the field loses its value.
-
-        `added` has all increments of the field. If one of them began from zero after the time of the expiry, its writer saw
-        the field as expired. The old value is then lost, whatever `wall_ms` says, and only such later increments count.
+        If one of them began from zero after the time of the expiry, its writer saw the field as expired. The old value is then
+        lost, whatever `wall_ms` says, and only such later contributions count.
         """
         if self.base is not None:
             applies = age_key(expiry) > age_key(self.base)
@@ -292,7 +269,7 @@ class Field:
         return [each for each in self.versions if each.content_type == FIELD_EXPIRY]
 
     def of_actor(self, actor: bytes) -> list[Sibling]:
-        """Returns the increments that add to the field's present value, and that the writer with the id `actor` has made."""
+        """Returns the contributions of this actor to the field's present value."""
         return [each for each in self._contributions if each.actor == actor]
 
     @property
@@ -301,11 +278,7 @@ class Field:
 
     @property
     def was_added_to(self) -> bool:
-        """Returns whether the field was ever incremented.
-
-        If so, some node may still have an increment that this node has not seen. A removal of the field must then leave a
-        marker, so that such an increment does not bring back the old total.
-        """
+        """Returns whether the field was ever incremented, so that `HDEL` or `ZREM` has to leave a removal."""
         entry = self._kind.entry
         return any(
             unpack_field(each.value)[1][:1] == _ADDED_TO
@@ -338,9 +311,7 @@ class Field:
 
 
 def sum_of_scores(scores: Sequence[float]) -> float:
-    """Returns the exact sum of the scores, rounded once, so that their order does not matter. As in Redis, opposite
-    infinities give 0.
-    """
+    """Returns the exact sum, rounded once, so that the order does not matter. As in Redis, opposite infinities give 0."""
     if len(scores) == 1:
         return scores[0]
     if sum(map(abs, scores)) < _FAR_FROM_OVERFLOW:
@@ -359,7 +330,7 @@ def sum_of_scores(scores: Sequence[float]) -> float:
 
 
 class FieldRows(Rows, Protocol):
-    """Is a large hash or sorted set, with its versions indexed by field."""
+    """A large hash or sorted set, with its versions indexed by field."""
 
     @property
     def kind(self) -> Kind | None: ...
@@ -383,11 +354,10 @@ class FieldRows(Rows, Protocol):
 
 
 class Fields(Members):
-    """Is a view of the fields of a hash, or of the members of a sorted set, as they are at `wall_ms`.
+    """A view of the fields of a hash, or of the members of a sorted set, at `wall_ms`.
 
-    Most fields have a single version: an *entry*, which `HSET` or `ZADD` has written. Such a *simple* field is read without
-    making a `Field`, because collections have many. A field is *absent* if it still has versions, but was removed or has
-    expired.
+    A *simple* field has just one entry, and is read without making a `Field`. An *absent* one is removed or has expired, but
+    still has versions.
     """
 
     __slots__ = ("_rows", "_wall_ms", "kind")
@@ -437,10 +407,7 @@ class Fields(Members):
             self.obsolete += obsolete_registers(self.registers, self.exists(), wall_ms)
 
     def _is_void(self, version: Sibling) -> bool:
-        """Returns whether the version is an increment that no longer counts.
-
-        That is so if the increment belongs to a field that began from zero before the key's last deletion or expiry.
-        """
+        """Returns whether the version is a contribution that began from zero before the key's last deletion or expiry."""
         if version.content_type != self.kind.contribution:
             return False
         cut = cut_in(unpack_field(version.value)[1])
@@ -448,11 +415,7 @@ class Fields(Members):
 
     @classmethod
     def of_rows(cls, rows: FieldRows, wall_ms: int) -> Self | None:  # type: ignore[override]  # of rows with a kind
-        """Returns a view of the fields of the large collection `rows`, without reading the fields.
-
-        Returns None if a deletion or an expiry of the key may have invalidated some versions of the fields, or if the key
-        also has data of another type.
-        """
+        """Does as `Members.of_rows`, and also returns None if the key's cut may void some contributions."""
         fields = super().of_rows(rows, wall_ms)
         if fields is None or (fields.cut and rows.totals.baseless and fields.cut > rows.totals.oldest_cut):
             return None
@@ -495,21 +458,14 @@ class Fields(Members):
         return len(rows.rows) - len(rows.removed) - (rows.totals.last_expiry_ms and rows.count_expired(self._wall_ms))
 
     def unexpired(self) -> tuple[ExpiryIndex, int] | None:
-        """Returns a large hash's index of fields by expiry time, and the rank in that index of the first field that has not
-        expired.
-
-        Returns None if the hash is small, or has no such index.
-        """
+        """Returns a large hash's index by expiry and the rank of its first unexpired field, or None without an index."""
         rows = self._rows
         return None if rows is None or rows.expiries is None else (rows.expiries, rows.count_expired(self._wall_ms))
 
     def few_names(self, wanted: float = inf) -> list[bytes] | None:
-        """Returns the names of all existing fields of a large collection, if listing them is cheaper than a scan that skips
-        the absent fields.
+        """Returns the names of a large collection's existing fields in their stored order. Other work may run meanwhile (B6).
 
-        Otherwise it returns None, as it does if the list would take too much memory. `wanted` is the number of fields after
-        which the caller's scan would stop. The names are in the order in which the fields are stored. If a command makes the
-        call, other work may run meanwhile (B6).
+        Returns None if they take too much memory, or if a scan for `wanted` fields that skips the absent ones is cheaper.
         """
         rows = self._rows
         if rows is None or not (rows.totals.last_expiry_ms or rows.removed):
@@ -522,9 +478,7 @@ class Fields(Members):
 
     def candidates(self) -> Iterable[tuple[bytes, Sequence[Sibling]]]:
         """Returns the name and the versions of each field that may exist. Absent fields are left out only if they are the
-        majority.
-
-        Other work of the event loop may run during the call, but not during the iteration over its result.
+        majority. Other work may run during the call, but not during the iteration.
         """
         names = self.few_names()
         return self.by_name.items() if names is None else ((name, self.by_name[name]) for name in names)
@@ -536,10 +490,8 @@ class Fields(Members):
         return max([Field(self.kind, row, self.cut).expiry_ms for row in self.by_name.values() if row[1:]], default=0)
 
     def copied(self, name: bytes, versions: Sequence[Sibling]) -> Sequence[tuple[str, bytes]]:
-        """Returns the versions that copy one field to another key, as pairs of content type and value.
-
-        `versions` are the field's present versions. The result has one entry with the field's value, followed by the field's
-        expiry if it has one. An absent field gives an empty result.
+        """Returns the (content type, value) pairs that copy one field to another key: an entry, and an expiry if it has one. An
+        absent field gives none.
         """
         if self.kind is SORTED:
             score = self._score_in(name, versions)
@@ -578,9 +530,7 @@ class Fields(Members):
 
     @property
     def in_order(self) -> Sequence[ScoredMember] | None:
-        """Returns the members of a large sorted set in the order of their scores. Returns None for a small set, which has no
-        index by score.
-        """
+        """Returns the members of a large sorted set in the order of their scores, or None for a small set."""
         return self._rows.in_order() if self._rows is not None else None
 
     def values(self) -> Mapping[bytes, bytes]:
@@ -588,9 +538,7 @@ class Fields(Members):
         return self._mapping(self._value_in)
 
     def scores(self) -> Mapping[bytes, float]:
-        """Returns a mapping from each member of a sorted set to its score. For a large set, scores are computed when they are
-        read.
-        """
+        """Returns the score of each member of a sorted set. For a large set, scores are computed when they are read."""
         return self._mapping(self._score_in)
 
     def _mapping[V](self, read: Callable[[bytes, Sequence[Sibling]], V | None]) -> Mapping[bytes, V]:
@@ -653,10 +601,8 @@ class LazyMapping[V](Mapping[bytes, V]):
 
 
 def as_text(kind: Kind, version: Sibling) -> bytes:
-    """Formats a version of a collection as `ringwise explain` shows it.
-
-    A value that was set gives `field = value`. An increment gives `field: amount`. A removal or an expiry gives only the
-    field's name. A version of a list gives its element.
+    """Formats a version as `ringwise explain` shows it: an entry as `field = value`, a contribution as `field: amount`, a
+    removal or an expiry as the field's name, and a version of a list as its element.
     """
     name, rest = unpack_field(version.value)
     if kind is LIST:
@@ -669,11 +615,8 @@ def as_text(kind: Kind, version: Sibling) -> bytes:
 
 
 def as_version(kind: Kind, siblings: Sequence[Sibling], wall_ms: int) -> Sibling | None:
-    """Returns a placeholder version with an empty value that stands for a whole collection, or None if the collection has no
-    fields.
-
-    The placeholder has the collection's type and expiry. It takes its id and timestamp from the newest version that
-    contributes to an existing field.
+    """Returns a version with an empty value that stands for the whole collection, or None if it has no fields. It has the dot
+    and the stamp of the newest version that counts.
     """
     newest = Fields(kind, siblings, wall_ms).newest()
     if newest is None:

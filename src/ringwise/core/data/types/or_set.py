@@ -43,23 +43,19 @@ class Rows(Protocol):
     def rows(self) -> Mapping[bytes, Sequence[Sibling]]: ...
     @property
     def others(self) -> Sequence[Sibling]:
-        """Returns the versions that belong to no member or field, such as the key's expiries and the tombstone that a removal
-        of members leaves.
-        """
+        """Returns the versions that belong to no member, such as the key's expiries and member tombstones."""
         ...
 
     @property
     def totals(self) -> Limits: ...
     @property
     def bodies(self) -> Sequence[object]:
-        """Returns one collection for each type if concurrent writes have left members of several types under the key.
-        Otherwise the result is empty.
-        """
+        """Returns one collection for each type if concurrent writes have left several types under the key, and else none."""
         ...
 
 
 class Limits(Protocol):
-    """Has totals and bounds for all members of a large collection, which are known without reading the members."""
+    """Totals and bounds for all members of a large collection, which are known without reading the members."""
 
     size: int  # in bytes
     oldest_stamp: int  # no row has a smaller one
@@ -69,11 +65,7 @@ class Limits(Protocol):
 
 
 class Members:
-    """Is a view of the members of a set at `wall_ms`, together with the key's versions that belong to no member.
-
-    Those versions include expiries and *member tombstones*. A member tombstone is the version that a removal of members
-    leaves, so that the newest timestamp in the key's record never decreases.
-    """
+    """A view of the members of a set at `wall_ms`, together with the key's versions that belong to no member."""
 
     __slots__ = ("by_name", "cut", "obsolete", "registers", "tombstones")
 
@@ -100,11 +92,7 @@ class Members:
             self.obsolete += obsolete_registers(self.registers, bool(by_name), wall_ms)
 
     def _drop_deleted(self, by_name: dict[bytes, list[Sibling]]) -> None:
-        """Removes the versions that are older than the key's last `DEL` from `by_name`, which has the versions of each
-        member.
-
-        A `DEL` deletes all older members, even those that its node had not seen.
-        """
+        """Removes the versions that are older than the key's last `DEL`, even if the node of that `DEL` had not seen them."""
         if stamp := deleted_below([*self.obsolete, *self.tombstones]):
             self._drop(by_name, lambda version: version.stamp < stamp)
 
@@ -121,10 +109,8 @@ class Members:
 
     @classmethod
     def of_rows(cls, rows: Rows, wall_ms: int) -> Self | None:
-        """Returns a view of the members of the large collection `rows`, without reading the members.
-
-        Returns None if a deletion or an expiry of the key may have removed some members, or if the key also has data of
-        another type.
+        """Returns a view of a large collection without reading its members. Returns None if a deletion or an expiry of the key
+        may have removed some of them, or if the key also has another type.
         """
         # hot path
         members = _new(cls)
@@ -151,12 +137,10 @@ class Members:
         return members if ended <= rows.totals.oldest_stamp and not rows.bodies else None
 
     def new_tombstone(self, cut: int = 0, *, always: bool = False) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
-        """Returns two lists: the member tombstone that a write has to add, and the old member tombstones that the write
+        """Returns the member tombstone that a write has to add, as a content type and a value, and the old ones that it
         replaces.
 
-        The new tombstone is a pair of content type and value. It preserves two timestamps: that of the last `DEL`, and `cut`,
-        before which increments of fields do not count. Both lists are empty if nothing new has to be preserved, unless
-        `always` is set.
+        It preserves the stamp of the last `DEL`, and `cut`. If neither is new, both lists are empty, unless `always` is set.
         """
         tombstones = self.tombstones
         if not (cut or self.obsolete or always):
@@ -170,32 +154,20 @@ class Members:
         return [(MEMBER_TOMBSTONE, value)], tombstones
 
     def expiries(self) -> list[Sibling]:
-        """Returns the key's expiry versions that are still in force, so that a write can remove them.
-
-        An expiry that has passed is left out. It may be removed only together with the expired members, or those members
-        would come back.
-        """
+        """Returns the registers that are still in force. One that has passed may go only together with its expired members."""
         return [each for each in self.registers if each not in self.obsolete]
 
     def exists(self) -> bool:
-        """Returns whether the set has any member."""
         return bool(self.by_name)
 
 
 def obsolete_registers(registers: Sequence[Sibling], exists: bool, wall_ms: int) -> list[Sibling]:
-    """Returns the versions that the next write should remove from `registers`, the versions that set a collection's expiry.
-
-    If the collection `exists`, these are the expiries that have passed. Otherwise they are all expiries, because the next
-    collection under the key begins without one.
-    """
+    """Returns the registers that the next write should remove: those that have passed, or all if no collection `exists`."""
     return [each for each in registers if not exists or has_expired(each.expiry_ms, wall_ms)]
 
 
 def expired_stamp(siblings: Sequence[Sibling], wall_ms: int) -> int:
-    """Returns the timestamp at which a collection's key last expired, or 0 if no expiry has passed by `wall_ms`.
-
-    Members and fields with an earlier timestamp have expired with the key.
-    """
+    """Returns the stamp below which members have expired with their key by `wall_ms`, or 0 if no expiry has passed."""
     stamp = 0
     for each in siblings:
         if each.content_type == EXPIRY and has_expired(each.expiry_ms, wall_ms) and not is_overruled(each, siblings):
@@ -204,12 +176,7 @@ def expired_stamp(siblings: Sequence[Sibling], wall_ms: int) -> int:
 
 
 def is_overruled(register: Sibling, siblings: Sequence[Sibling]) -> bool:
-    """Returns whether a newer `EXPIRE` or `PERSIST` among the siblings counts instead of `register`, a version that sets an
-    expiry.
-
-    The newer command must have been meant for the same collection, and not for a later one under the same key. Expiries from
-    releases up to 0.6.0 do not say for which collection they were meant, so they overrule no other expiry.
-    """
+    """Returns whether a newer register overrules this one. Those of releases up to 0.6.0 have no origin, and overrule none."""
     for each in siblings:
         if (
             each.content_type == EXPIRY
@@ -226,39 +193,26 @@ def _end_of(register: Sibling) -> int:
 
 
 def cut_of_tombstone(tombstone: Sibling) -> int:
-    """Returns the *cut* that is stored in the tombstone which a removal of members has left, or 0.
-
-    The cut is a timestamp. If a field's counter began before the cut, its increments do not count (or_map.py).
-    """
+    """Returns the cut (or_map.py) in a member tombstone, or 0."""
     return int.from_bytes(tombstone.value[:_STAMP_BYTES], "big")
 
 
 def deleted_below(siblings: Sequence[Sibling]) -> int:
-    """Returns the timestamp of the key's last `DEL`, or 0. Older members of a collection count as deleted.
-
-    The timestamp comes from the tombstone of the `DEL`, or from a version that has preserved it when that tombstone was
-    replaced.
-    """
+    """Returns the stamp of the key's last `DEL`, from its tombstone or a member tombstone, or 0. Older members are deleted."""
     kept = [int.from_bytes(each.value[_DELETED], "big") for each in siblings if each.content_type == MEMBER_TOMBSTONE]
     return max([deleted_stamp(siblings), *kept])
 
 
 def agreed_time(siblings: Sequence[Sibling]) -> int:
-    """Returns the time by which the owners of a linearizable hash have agreed to judge the expiries of its fields, or 0.
-
-    The time is in wall milliseconds. A field counts as expired if its expiry is not later.
-    """
+    """Returns the wall milliseconds up to which the owners of a linearizable hash agree that fields have expired, or 0."""
     return max(
         [int.from_bytes(each.value[_AGREED]) for each in siblings if each.content_type == MEMBER_TOMBSTONE], default=0
     )
 
 
 def tombstone_value(replaced: Sequence[Sibling], cut: int = 0, agreed_ms: int = 0) -> bytes:
-    """Returns the value of a new *member tombstone*, the version that a removal of members leaves in a collection.
-
-    The tombstone takes the place of the versions `replaced`, and preserves three times from them. The first is the timestamp
-    before which increments of fields do not count, which is at least `cut`. The second is the timestamp of the last `DEL`.
-    The third is the time up to which the owners agree that fields have expired, which is at least `agreed_ms`.
+    """Returns the value of a member tombstone that preserves the cut, the last `DEL` and the agreed time of the versions
+    `replaced`. The cut is at least `cut`, and the agreed time at least `agreed_ms`.
     """
     cut = max([cut, *(cut_of_tombstone(each) for each in replaced if each.content_type == MEMBER_TOMBSTONE)])
     for each in replaced:
@@ -270,20 +224,15 @@ def tombstone_value(replaced: Sequence[Sibling], cut: int = 0, agreed_ms: int = 
 
 
 def tombstone_of(cut: int, deleted: int) -> bytes:
-    """Encodes the value of a *member tombstone*, the version that a removal of members leaves in a collection.
-
-    `cut` is the timestamp before which increments of fields do not count. `deleted` is the timestamp of the last `DEL`.
-    Either may be 0.
-    """
+    """Encodes the value of a member tombstone from a cut and the stamp of the last `DEL`. Either may be 0."""
     if deleted:
         return cut.to_bytes(_STAMP_BYTES, "big") + deleted.to_bytes(_STAMP_BYTES, "big")
     return cut.to_bytes(_STAMP_BYTES, "big") if cut else b""
 
 
 def as_version(siblings: Sequence[Sibling], wall_ms: int) -> Sibling | None:
-    """Returns a placeholder version with an empty value that stands for a whole set, or None if the set has no members.
-
-    The placeholder has the set's type and expiry. It takes its id and timestamp from the newest version of any member.
+    """Returns a version with an empty value that stands for the whole set, or None if the set has no members. It has the dot and
+    the stamp of the newest member.
     """
     members = Members(siblings, wall_ms).by_name
     if not members:

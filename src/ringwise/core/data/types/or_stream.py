@@ -51,15 +51,7 @@ _AFTER, _FOR_GROUP = ROW + "$", ROW + ">"  # begin what a blocked command waits 
 
 
 class Stream(Elements):
-    """Is an immutable view of a stream.
-
-    A stream is stored as sorted *rows*, which are versions whose values begin with a name. There is one row for each
-    consumer, group, pending entry and entry. One more row, the *head*, has the last id and the counts. So even an empty
-    stream has a row.
-
-    A group's *cursor* says up to which id the group has delivered entries, and which writes the stream had seen by then. The
-    stream's *epoch* changes whenever a merge may have added entries below the last id. A cursor of an earlier epoch may have
-    missed those entries.
+    """An immutable view of a stream's sorted rows. Even an empty stream has one row, its head.
 
     If `consumers` or `pending` takes long, it lets other work run (B6).
     """
@@ -95,10 +87,7 @@ class Stream(Elements):
     # -- entries
 
     def head_row(self) -> Sibling | None:
-        """Returns the row that has the stream's last id and counts.
-
-        Returns None if the key is absent, or if a concurrent `DEL` or expiry has removed that row.
-        """
+        """Returns the row of the head, or None if the key is absent, or a concurrent `DEL` or expiry has removed that row."""
         return row if self.size and (row := self._rows.entry(self.size - 1)).value.startswith(HEAD) else None
 
     def head(self) -> Head:
@@ -123,9 +112,8 @@ class Stream(Elements):
         return self.rows(ENTRIES + id_ + BEYOND, ENTRIES)
 
     def counted(self, low: bytes, high: Id, most: int, backwards: bool = False) -> tuple[int, Iterator[Sibling]]:
-        """Returns the number of entries with ids from `low` to `high`, and an iterator over them.
-
-        A positive `most` limits their number, except that entries with the same id are never separated.
+        """Returns the number of entries with ids from `low` to `high`, and an iterator over them. A positive `most` limits their
+        number, but entries with the same id are never separated.
         """
         start = self.rank(ENTRIES + low)
         end = self.rank(ENTRIES + high + BEYOND)
@@ -149,11 +137,7 @@ class Stream(Elements):
         return self.group_of(row) if (row := self.row(rows.group_name(name))) else None
 
     def group_of(self, row: Sibling) -> Group:
-        """Decodes the consumer group in a row.
-
-        If the row has concurrent versions, the result has the cursors of all these versions. An entry then counts as
-        delivered if any cursor has passed it.
-        """
+        """Decodes the group in a row. If the row has concurrent versions, the result has the cursors of them all."""
         group = rows.group_in(row.value)
         if len(concurrent := self.versions_of(row)) == 1:
             return group
@@ -172,9 +156,7 @@ class Stream(Elements):
     def pending(
         self, group: bytes, low: Id = LEAST_ID, high: Id = GREATEST_ID, consumer: bytes | None = None
     ) -> Iterator[Sibling]:
-        """Returns an iterator over the rows of a group's pending entries with ids from `low` to `high`, of all consumers or
-        only of `consumer`.
-        """
+        """Returns the rows of a group's pending entries with ids from `low` to `high`, of all consumers or only of `consumer`."""
         section = rows.section_of(rows.PENDING, group)
         if consumer is not None and (index := self._by_consumer()) is not None:
             start = rows.start_by_consumer(group, consumer)
@@ -186,11 +168,7 @@ class Stream(Elements):
         return found if consumer is None else (each for each in found if each.value[at:] == consumer)
 
     def _pending_with(self, section: bytes, ids: list[Id]) -> Iterator[Sibling]:
-        """Yields the row of the pending entry for each of `ids`, which must be ascending and pending in one group.
-
-        `section` is the common prefix of that group's rows of pending entries. A row that directly follows the previous
-        result needs no search of its own.
-        """
+        """Yields the rows for `ids`, which must ascend, and be pending in the group whose rows begin with `section`."""
         following: Iterator[Sibling] = iter(())
         for id_ in ids:
             if (row := next(following, None)) is None or not row.value.startswith(section + id_):
@@ -204,10 +182,8 @@ class Stream(Elements):
         return Counter(dict(paced(self._counts_in(index, group), LOOKUPS_AT_ONCE)))
 
     def _counts_in(self, index: Tree, group: bytes) -> Iterator[tuple[bytes, int]]:
-        """Yields the name of each consumer that has pending entries in the group, and the number of these entries.
-
-        `index` has the pending entries, sorted by group and consumer. The method walks that index rather than the consumers'
-        rows, because a network partition can leave entries whose consumer was deleted.
+        """Yields each consumer that has pending entries in the group, and their number. It walks the index rather than the
+        consumers' rows, because a partition can leave entries whose consumer was deleted.
         """
         start = rows.start_by_consumer(group)
         section = rows.section_of(rows.PENDING, group)
@@ -222,10 +198,8 @@ class Stream(Elements):
             at = following
 
     def _by_consumer(self) -> Tree | None:
-        """Returns the index of pending entries by consumer, or None if the stream has no such index. A small stream has none.
-
-        It also returns None if this view hides some stored rows, as after a concurrent `DEL`, because the index would still
-        list the hidden rows.
+        """Returns the index of pending entries by consumer. Returns None for a small stream, and if this view hides rows that
+        the index still lists, as after a concurrent `DEL`.
         """
         indexed = as_indexed(self._record)
         for each in () if indexed is None else indexed.bodies or (indexed,):
@@ -234,10 +208,9 @@ class Stream(Elements):
         return None
 
     def epoch(self) -> bytes:
-        """Returns the stream's present epoch, which changes whenever entries may have appeared below the last id.
+        """Returns the stream's epoch, which changes whenever entries may have appeared below the last id.
 
-        That can also happen without concurrent writes, if an `XADD` reaches this node after a later one (V3). So the result
-        is the epoch in the head, hashed with the ids of any writes that this node knows of, but has not yet received.
+        That also happens if an `XADD` reaches this node after a later one (V3). So the missing changes are hashed into it.
         """
         epoch = self.head().epoch
         indexed = as_indexed(self._record)
@@ -247,8 +220,7 @@ class Stream(Elements):
     def _holds(self, cursor: Cursor) -> bool:
         """Returns whether the cursor is known to have passed all entries up to its id.
 
-        For that, the cursor must have the stream's present epoch. This copy of the stream must also have seen all writes that
-        the cursor lists, because a cursor may reach this node before a write that changes the epoch.
+        An equal epoch is not enough, because a cursor may reach this node before a write that changes the epoch.
         """
         seen = versions.seen_dots(self._record)
         return cursor.epoch == self.epoch() and all(starmap(seen.has, chain(cursor.vector, cursor.cloud)))
@@ -258,10 +230,7 @@ class Stream(Elements):
         return len(group.cursors) == 1 and self._holds(group.cursors[0])
 
     def undelivered(self, group: Group) -> Iterator[Sibling]:
-        """Returns an iterator over the entries that the group has not delivered.
-
-        These include entries that a merge has added below the group's last delivered id, as after a network partition.
-        """
+        """Returns the entries that the group has not delivered, including those that a merge has added below its last id."""
         start = max([each.id for each in group.cursors if self._holds(each)], default=LEAST_ID)
         found = self.after(start)
         for cursor in group.cursors:
@@ -271,11 +240,7 @@ class Stream(Elements):
 
 
 def _left_out(entries: Iterable[Sibling], last: Id, seen: Progress) -> Iterator[Sibling]:
-    """Returns those of the stream's `entries` that a consumer group has not delivered.
-
-    The group has delivered up to the id `last`, but only the entries whose writes are in `seen`. So the result has the
-    entries above `last`, and the entries that arrived too late to be in `seen`.
-    """
+    """Returns the entries that lie above the id `last`, or that arrived too late to be in `seen`."""
     vector = seen.vector
     cloud = seen.cloud
     return (
@@ -286,10 +251,8 @@ def _left_out(entries: Iterable[Sibling], last: Id, seen: Progress) -> Iterator[
 
 
 def page(entries: Iterator[Sibling], count: int) -> list[Sibling]:
-    """Returns the first `count` of a stream's entries, or all if `count` is 0.
-
-    Concurrent writes can give several entries the same id. The result includes all entries with its last id, even beyond
-    `count`, because the client's next read begins behind that id.
+    """Returns the first `count` entries, or all if `count` is 0. Further entries with the last id come, too, because the
+    client's next read begins behind that id.
     """
     found = list(paced(islice(entries, count or None)))
     while count and found and (twin := next(entries, None)) and twin.value[ENTRY_ID] == found[-1].value[ENTRY_ID]:
@@ -317,10 +280,7 @@ def wanted_by(group: bytes) -> str:
 
 
 def is_for_all(wanted: str) -> bool:
-    """Returns whether `wanted`, the text that says what a blocked command waits for, belongs to an `XREAD`.
-
-    An `XREAD` consumes nothing, so one new entry serves all clients that wait for it.
-    """
+    """Returns whether an `XREAD` waits for `wanted`. It consumes nothing, so one new entry serves all such clients."""
     return wanted.startswith(_AFTER)
 
 
@@ -329,10 +289,7 @@ def is_for_group(wanted: str) -> bool:
 
 
 def has_wanted(record: bytes, wall_ms: int, wanted: str) -> bool:
-    """Returns whether a blocked `XREAD` or `XREADGROUP`, described by `wanted`, would now get a reply.
-
-    A command whose group is gone gets a reply, too, which is an error.
-    """
+    """Returns whether the blocked command that waits for `wanted` would now get a reply, or an error about its group."""
     stream = stream_in(record, wall_ms)
     try:
         subject = bytes.fromhex(wanted[len(_AFTER) :])

@@ -67,10 +67,7 @@ def _double(text: bytes) -> float | None:
 
 
 def ranked(scores: Mapping[bytes, float]) -> Ranked:
-    """Returns the (score, member) pairs of a sorted set in ascending order.
-
-    For a large set, the result is the set's index by score, which loads members only when they are read.
-    """
+    """Returns the (score, member) pairs in ascending order. Those of a large set are loaded only when they are read."""
     index = scores.fields.in_order if isinstance(scores, LazyMapping) else None
     return index if index is not None else sorted(zip(scores.values(), scores, strict=True))
 
@@ -83,8 +80,7 @@ def rank_of(all_: Ranked, member: ScoredMember) -> int:
 class Range(msgspec.Struct, frozen=True):
     """Selects members of a sorted set by rank, by score or by their bytes, as `ZRANGE` does.
 
-    `start` and `stop` are as the client wrote them, the lower limit first. The methods get the whole sorted set, in order, as
-    `all_`.
+    `start` and `stop` are as the client wrote them, the lower limit first. The methods get the whole set, in order, as `all_`.
     """
 
     by: bytes
@@ -111,10 +107,8 @@ class Range(msgspec.Struct, frozen=True):
         return _slice(all_, *span, reverse=self.reverse)
 
     def counted(self, all_: Ranked) -> tuple[int, list[ScoredMember] | Iterator[ScoredMember]]:
-        """Returns the number of members that the range selects, and their (score, member) pairs.
-
-        The pairs are a list or an iterator. Many pairs always come as an iterator. Other work of the event loop may run
-        during the call (B6), but not during the iteration.
+        """Returns the number of selected members, and their (score, member) pairs. Many pairs come as an iterator. Other work
+        may run during the call (B6), but not during the iteration.
         """
         # hot path
         span = self._ranks(len(all_)) if self.by == RANK else self._span(all_)
@@ -128,10 +122,8 @@ class Range(msgspec.Struct, frozen=True):
         return len(few := _slice(all_, first, end, reverse=self.reverse)), few
 
     def candidates(self, all_: Ranked) -> tuple[int, Iterator[tuple[bytes, float | None]]]:
-        """Returns an upper bound for the number of selected members, and an iterator over (member, score) pairs.
-
-        The iterator may also yield members that it has examined but not selected, so that the caller can pause often enough.
-        Their score is None.
+        """Returns an upper bound for the number of selected members, and an iterator over (member, score). A member that was
+        examined but not selected comes with None, so that the caller can pause often enough.
         """
         span = self._ranks(len(all_)) if self.by == RANK else self._span(all_)
         if span is None:
@@ -139,17 +131,12 @@ class Range(msgspec.Struct, frozen=True):
         return len(range(*span)), ((member, score) for score, member in members_between(all_, *span))
 
     def ranks_in(self, all_: Ranked) -> range:
-        """Returns a range of ranks that contains all selected members.
-
-        For a range by bytes in a set with different scores, the result covers the whole set, because the selected members
-        need not be neighbours.
-        """
+        """Returns a range of ranks that contains all selected members. If they need not be neighbours, it has all ranks."""
         return range(*((self._ranks(len(all_)) if self.by == RANK else self._span(all_)) or (0, len(all_))))
 
     def _span(self, all_: Ranked) -> tuple[int, int] | None:
-        """Returns (first rank, last rank + 1) of a range by score or by bytes, after its offset and count are applied.
-
-        Returns None for a range by bytes in a set with different scores, because its members need not be neighbours.
+        """Returns (first rank, last rank + 1) of a range by score or by bytes, after its offset and count are applied. Returns
+        None for a range by bytes in a set with different scores, whose members need not be neighbours.
         """
         if self.by == SCORE:
             first, end = self._scores(all_)
@@ -188,10 +175,8 @@ class Range(msgspec.Struct, frozen=True):
         return _count_below(all_, lowest, without_lowest), _count_below(all_, highest, not without_highest)
 
     def _between_bytes(self, all_: Ranked) -> Iterator[tuple[bytes, float | None]]:
-        """Yields (member, score) for each member that a range by bytes examines in a set whose members have different scores.
-
-        The score is None if the member is not selected. Redis promises no particular result for such a set. Ringwise selects
-        the members between the limits, in the order of their scores.
+        """Yields the candidates of a range by bytes in a set with different scores, for which Redis promises no result. Those
+        between the limits are selected, in the order of their scores.
         """
         lower = _bytes_limit(self.start)
         upper = _bytes_limit(self.stop)
@@ -221,10 +206,7 @@ def _slice(all_: Ranked, first: int, end: int, *, reverse: bool = False) -> list
 
 
 def _ranks_by_bytes(all_: Ranked, lower: tuple[bytes, bytes], upper: tuple[bytes, bytes]) -> tuple[int, int]:
-    """Returns (first rank, last rank + 1) of the members of a sorted set that lie between two limits, as in `ZRANGEBYLEX`.
-
-    Each limit is a pair of a sign, such as `[`, and the bytes behind it. All members of the set must have the same score.
-    """
+    """Returns (first rank, last rank + 1) of the members between two limits. All members must have the same score."""
     ends = {b"-": 0, b"+": len(all_)}
     score = all_[0][0] if all_ else 0.0
     sign, limit = lower
@@ -242,9 +224,7 @@ def _integer(text: bytes) -> int:
 
 
 def _score_limit(text: bytes) -> tuple[float, bool]:
-    """Parses a limit of a range by score. Returns the number, and whether the limit is exclusive. Raises BadRange if it is no
-    number.
-    """
+    """Returns the number in a limit by score, and whether the limit is exclusive. Raises BadRange."""
     excluded = text[:1] == b"("
     digits = text[excluded:]
     number = 0.0 if not digits else _double(digits.lstrip(_SPACE))
@@ -254,10 +234,7 @@ def _score_limit(text: bytes) -> tuple[float, bool]:
 
 
 def _bytes_limit(text: bytes) -> tuple[bytes, bytes]:
-    """Splits a limit of `ZRANGEBYLEX` into its sign (`-`, `+`, `[` or `(`) and the bytes behind the sign.
-
-    Raises BadRange if the limit is malformed.
-    """
+    """Splits a limit of `ZRANGEBYLEX` into its sign (`-`, `+`, `[` or `(`) and the bytes behind it. Raises BadRange."""
     sign = text[:1]
     limit = text[1:]
     if sign not in (b"-", b"+", b"[", b"(") or (sign in (b"-", b"+") and limit):

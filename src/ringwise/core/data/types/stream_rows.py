@@ -64,9 +64,7 @@ def text_of(id_: Id) -> bytes:
 
 
 def shifted(id_: Id, by: int) -> Id | None:
-    """Adds `by` to a stream id, taken as one 128-bit number. Returns the new id, or None if the sum is outside the range of
-    ids.
-    """
+    """Adds `by` to an id, taken as one 128-bit number. Returns None if the sum is out of range."""
     number = int.from_bytes(id_, "big") + by
     return number.to_bytes(16, "big") if 0 <= number < 1 << 128 else None
 
@@ -86,11 +84,7 @@ class Head(NamedTuple):
 
 
 class Cursor(msgspec.Struct, array_like=True, frozen=True):
-    """Says which entries of a stream a consumer group has delivered.
-
-    These are the entries up to `id` that the stream had at the time of delivery. `vector` and `cloud` are the stream's causal
-    context at that time.
-    """
+    """The entries that a group has delivered: those up to `id` that the stream had when its context was `vector` and `cloud`."""
 
     id: Id
     epoch: bytes
@@ -161,11 +155,7 @@ def group_name(group: bytes) -> bytes:
 
 
 def groups_of(values: Iterable[bytes]) -> list[bytes]:
-    """Returns the sorted names under which a stream stores the consumer groups that `values` belong to.
-
-    `values` are stored parts of the stream. Groups, consumers and pending entries belong to a group. All other parts are
-    ignored.
-    """
+    """Returns the sorted names of the groups to which the groups, consumers and pending entries among `values` belong."""
     return sorted({GROUPS + each[GROUP_HASH] + bytes(16) for each in values if each < ENTRIES})
 
 
@@ -174,37 +164,24 @@ def consumer_name(group: bytes, consumer: bytes) -> bytes:
 
 
 def key_by_consumer(pending: bytes) -> bytes:
-    """Returns the key of a pending entry in a stream's index of pending entries by consumer.
-
-    `pending` has the stored bytes of the entry. The key consists of the hash of the group's name, the hash of the consumer's
-    name, and the entry's id.
-    """
+    """Returns the key of a pending entry in the derived tree."""
     return pending[GROUP_HASH] + xxh3_128_digest(pending[CONSUMER_AT:]) + pending[PENDING_ID]
 
 
 def start_by_consumer(group: bytes, consumer: bytes | None = None) -> bytes:
-    """Returns the prefix of a group's keys in the index of pending entries by consumer. With `consumer`, the prefix covers
-    only that consumer.
-    """
+    """Returns the prefix of a group's keys in the derived tree, or of those of one consumer."""
     return xxh3_64_digest(group) + (b"" if consumer is None else xxh3_128_digest(consumer))
 
 
 def with_time(value: bytes, now_ms: int) -> bytes:
-    """Returns the stored bytes of a stream's consumer or pending entry, with a time in them set to `now_ms`.
-
-    For a pending entry, that is the delivery time. For a consumer, it is the time when the consumer was last seen, and the
-    time of its last successful read becomes unknown.
-    """
+    """Returns a pending entry as if it was delivered at `now_ms`, or a consumer as if it was seen then, and never active."""
     if value.startswith(CONSUMERS):
         return value[: PAYLOAD.start] + msgpack.encode(Consumer(consumer_in(value).name, now_ms))
     return value[: PAYLOAD.start] + _pending.pack(now_ms, Pending.of(value).deliveries) + value[CONSUMER_AT:]
 
 
 def is_valid(value: bytes) -> bool:
-    """Returns whether the bytes are a well-formed stored part of a stream, which a node could have written.
-
-    A part is an entry, a consumer group, a consumer, a pending entry, or the stream's last id with its counts.
-    """
+    """Returns whether a node could have written this value."""
     if value[NAME.stop : PAYLOAD.start] != b"\0":
         return False
     try:
@@ -223,9 +200,7 @@ def is_valid(value: bytes) -> bool:
 
 
 def described(value: bytes) -> tuple[str, bytes]:
-    """Returns the kind of a stored part of a stream, such as "entry" or "group", and the part's content, as `ringwise
-    explain` shows them.
-    """
+    """Returns the kind of a value, such as "entry" or "group", and its content, as `ringwise explain` shows them."""
     if value.startswith(ENTRIES):
         return "entry", b" ".join((text_of(value[ENTRY_ID]), *unpack_fields(value[PAYLOAD])))
     if value.startswith(GROUPS):
