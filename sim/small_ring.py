@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
-from ringwise.core.cluster import placement, ring, slot_moves
+from ringwise.core.cluster import bucket_slots, placement, ring, slot_moves
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.repair import merkle_tree
 
@@ -34,5 +34,6 @@ def small_ring(own_ranges: int = 0) -> Iterator[None]:
                     stack.enter_context(patch.object(module, name, small))
         for function in (placement.plan, placement.fair_shares, ring.slot_point):
             stack.enter_context(patch.object(function, "__defaults__", (SMALL,)))
-        stack.enter_context(patch.object(ring, "crc_hqx", lambda key, start: crc_hqx(key, start) % SMALL))
+        for module in (ring, bucket_slots):
+            stack.enter_context(patch.object(module, "crc_hqx", lambda key, start: crc_hqx(key, start) % SMALL))
         yield

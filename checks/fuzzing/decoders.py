@@ -37,12 +37,13 @@ from ringwise.admin.transfer.json_lines import FileSource
 from ringwise.admin.transfer.rdb_source import RdbSource
 from ringwise.client import connection
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.cluster.copies import parse_copies
 from ringwise.core.cluster.document import BucketRules, Document, Member, TopologyDamaged, TopologyTooNew, epoch_of
 from ringwise.core.cluster.document_changes import first_document, form, join
 from ringwise.core.cluster.lineage import DiskMark, Lineage
 from ringwise.core.cluster.paxos import Paxos, PaxosStateDamaged
-from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
+from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import Level

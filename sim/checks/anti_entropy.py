@@ -9,7 +9,7 @@ The trees are checked before the rounds, too, because repairs correct wrong leav
 
 from collections.abc import Collection, Iterator, Sequence
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, split_storage_key
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact

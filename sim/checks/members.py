@@ -13,8 +13,9 @@ votes      when a write is acknowledged while its slot moves, W of the earlier o
 from collections.abc import Iterator, Sequence
 from itertools import permutations
 
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.cluster.ring import slot_of, slot_of_row
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.record import decode
 from sim.checks.anti_entropy import live_records

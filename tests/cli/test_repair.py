@@ -14,7 +14,8 @@ from tests.server.fake import Connection
 
 from ringwise.admin.node_client import NodeClient
 from ringwise.cli.repair import repair
-from ringwise.core.cluster.ring import ALL_SLOTS, slot_of, slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
+from ringwise.core.cluster.ring import ALL_SLOTS, slot_of
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL
 from ringwise.core.jobs.question import PeerQuestion

@@ -11,9 +11,9 @@ from sim.lockstep import LockstepCluster
 from sim.nodes import document_of
 
 from ringwise.core.budget import Budget
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.cluster.document import BucketRules, Changes, Member
 from ringwise.core.cluster.document_changes import ChangeRefused
-from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.collections.head import is_head

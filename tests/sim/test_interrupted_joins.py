@@ -8,7 +8,7 @@ from sim.small_ring import small_ring
 from sim.small_trees import small_trees
 from tests.sim.day import Caller, Day
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.keys import is_memory_row, key_of
 from ringwise.core.repair.bootstrap import FLUSHED_FROM, Bootstrap
 from ringwise.storage.store import Store

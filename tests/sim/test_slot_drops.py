@@ -12,7 +12,7 @@ from tests.sim.move_faults import slot_is_dropped_without_a_proof
 from tests.sim.planted import SEEDS_MAX, run_short
 from tests.sim.scenarios import NETWORK, WRITES
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.keys import is_memory_row
 from ringwise.core.data.merging.versions import merge
 from ringwise.core.data.record import is_intact

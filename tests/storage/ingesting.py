@@ -1,6 +1,6 @@
 """Moves rows into a store, as a new owner does (T4)."""
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.keys import storage_key
 from ringwise.core.data.row_batch import BatchMaker
 

@@ -2,7 +2,7 @@
 
 from contextlib import closing
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.keys import storage_key
 from ringwise.storage.backups.backup import Manifest, Snapshot, write_manifest
 from ringwise.storage.engines.engines import Engines

@@ -5,7 +5,8 @@ from __future__ import annotations
 from tests.storage.fakes import BUCKET, StoreMachine, chunk
 from xxhash import xxh3_64_digest
 
-from ringwise.core.cluster.ring import ALL_SLOTS, slot_of, slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
+from ringwise.core.cluster.ring import ALL_SLOTS, slot_of
 from ringwise.core.data.keys import BucketIncarnation, is_page, split_storage_key, storage_key
 from ringwise.core.data.merging import reading
 from ringwise.core.data.merging.dots import DotSource

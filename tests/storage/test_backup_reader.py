@@ -6,8 +6,8 @@ from sim.backups import MediumSnapshot
 from sim.engine import Medium, ModelEngine
 from tests.core.nodes import Cluster
 
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.cluster.document import BucketRules
-from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import HINTS, MEMORY, BucketIncarnation, first_incarnation, storage_key
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.local.eviction_marks import MARKS, encode_marks

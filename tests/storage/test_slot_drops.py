@@ -13,7 +13,8 @@ from tests.storage.flushing import flush
 from tests.storage.pages.paged_store import PagedStore
 from tests.storage.summarized import EVERY, NOW_MS, Machine
 
-from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END, slot_of, slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
+from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END, slot_of
 from ringwise.core.data.keys import HINTS, BucketIncarnation, first_incarnation, key_of, storage_key
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.operations.hashes import hash_set

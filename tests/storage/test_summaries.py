@@ -14,7 +14,8 @@ from tests.garbage import survivors
 from tests.storage.fakes import record
 from tests.storage.summarized import EVERY, KEYS, NOW_MS, SMALL, TOMBSTONE, VALUE, Machine
 
-from ringwise.core.cluster.ring import POSITIONS_END, SLOTS, slot_of, slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
+from ringwise.core.cluster.ring import POSITIONS_END, SLOTS, slot_of
 from ringwise.core.data.keys import HINTS, POSITION_BITS, BucketIncarnation, key_of, position_of, storage_key
 from ringwise.core.data.merging import reading
 from ringwise.core.data.merging.versions import Write

@@ -13,10 +13,11 @@ from math import floor
 from typing import NamedTuple
 
 from ringwise.core.cluster.bucket_rules import level_of
+from ringwise.core.cluster.bucket_slots import is_grouped, slots_of_bucket
 from ringwise.core.cluster.document import Document, NodeId
 from ringwise.core.cluster.machines import failure_domain, machine_of
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.cluster.ring import SLOTS, is_grouped, slots_of_bucket
+from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import ALL, LOCAL_QUORUM, ONE, QUORUM, STRONG, Level
 

@@ -16,8 +16,9 @@ from itertools import groupby
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.cluster.document import NodeId
-from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
+from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS
 from ringwise.storage.backups.backup import Backup

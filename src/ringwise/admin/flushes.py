@@ -8,9 +8,9 @@ from math import ceil
 from typing import NamedTuple
 
 from ringwise.core.cluster.bucket_rules import find, level_of
+from ringwise.core.cluster.bucket_slots import slots_of_bucket
 from ringwise.core.cluster.document import BucketRules, Document, NodeId
 from ringwise.core.cluster.machines import failure_domain, machine_of
-from ringwise.core.cluster.ring import slots_of_bucket
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import EACH, QUORUM, Level
 from ringwise.storage.backups.flushed import FlushedBucket, FlushNote

@@ -33,8 +33,8 @@ from ringwise.cli.output import warn
 from ringwise.cli.saved_buckets import Result, target_bucket
 from ringwise.cli.undo_members import Members
 from ringwise.core.cluster.bucket_rules import find
+from ringwise.core.cluster.bucket_slots import slots_of_bucket
 from ringwise.core.cluster.document import BucketRules, Document, Member
-from ringwise.core.cluster.ring import slots_of_bucket
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.undo.order import LOW_ON_SPACE, SLOTS_AT_ONCE_MAX, Mode, Order, Progress, Tally, share_out

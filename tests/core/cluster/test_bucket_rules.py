@@ -12,10 +12,10 @@ from ringwise.core.bucket_view import BucketView
 from ringwise.core.cluster import bucket_rules as buckets
 from ringwise.core.cluster import document_changes
 from ringwise.core.cluster.bucket_rules import Settings
+from ringwise.core.cluster.bucket_slots import OWN_NUMBERS, slot_of_row
 from ringwise.core.cluster.document import BucketRules, Document
 from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.paxos_messages import Learn
-from ringwise.core.cluster.ring import OWN_NUMBERS, slot_of_row
 from ringwise.core.consistency import ALL_OWNERS, LEVELS, ONE, QUORUM, STRONG, Level
 from ringwise.core.data.keys import BucketIncarnation, key_of
 from ringwise.core.data.merging import reading, versions

@@ -15,9 +15,10 @@ from tests.core.replacing import FAST, lose
 from ringwise.core.bucket_view import BucketView
 from ringwise.core.cluster import bucket_rules as buckets
 from ringwise.core.cluster.bucket_rules import Settings
+from ringwise.core.cluster.bucket_slots import slot_of_row, slots_of_bucket
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import ChangeRefused
-from ringwise.core.cluster.ring import ALL_SLOTS, OWN_RANGES, OWN_SLOTS, SLOTS, slot_of_row, slots_of_bucket
+from ringwise.core.cluster.ring import ALL_SLOTS, OWN_RANGES, OWN_SLOTS, SLOTS
 from ringwise.core.consistency import ALL, LINEARIZABLE
 from ringwise.core.data.ballots import NO_BALLOT, ballot_of
 from ringwise.core.data.merging.register import Register

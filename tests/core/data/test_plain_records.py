@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from ringwise.core.cluster.ring import slot_of_row, slots_of_rows
+from ringwise.core.cluster.bucket_slots import slot_of_row, slots_of_rows
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.merging.versions import Write, max_stamp

@@ -14,10 +14,11 @@ from sim.link import MemoryLink
 from sim.nodes import document_of
 from tests.core.nodes import DictStore
 
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import flush, join
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.cluster.ring import SLOTS, slot_of, slot_of_row
+from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.cluster.slot_moves import declare_lost
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig

@@ -6,7 +6,8 @@ import pytest
 from tests.core.nodes import Cluster
 from tests.core.replacing import LIVE
 
-from ringwise.core.cluster.ring import slot_of, slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.merging import reading

@@ -11,7 +11,8 @@ from tests.core.outages import isolate, rejoin, settle
 from tests.core.outcomes import error
 from tests.core.replacing import FAST, LIVE, lose, write
 
-from ringwise.core.cluster.ring import slot_of, slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, STRONG, Level

@@ -11,7 +11,8 @@ from tests.core.transcript import Scene
 from tests.server.fake import Connection
 from tests.server.racing import encoded
 
-from ringwise.core.cluster.ring import slot_of, tag_of
+from ringwise.core.cluster.hash_tags import tag_of
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consensus.chosen import Writer
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import key_of

@@ -7,7 +7,7 @@ from tests.core.changes import AddToField, Change
 from tests.core.nodes import Cluster
 from tests.core.tombstones.deletions import LIVE, ROW
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.merging import expiries, removals, versions
 from ringwise.core.data.merging.dots import DotSource

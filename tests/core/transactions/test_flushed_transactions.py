@@ -7,7 +7,7 @@ from sim.backups import MediumSnapshot
 from sim.engine import Medium
 from tests.server.racing import Racing
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.consensus.intents import Intent
 from ringwise.core.data.keys import storage_key
 from ringwise.core.data.record import encoded

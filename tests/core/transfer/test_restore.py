@@ -16,12 +16,13 @@ from tests.core.roles import parts
 from tests.core.tombstones.deletions import ROW, cluster_of, first_of, gone, held, idle, set_and_delete, until
 
 from ringwise.core.cluster.bucket_rules import Settings, create, flush_all
+from ringwise.core.cluster.bucket_slots import OWN_NUMBERS, slot_of_row
 from ringwise.core.cluster.document import BucketRules, Document, Library
 from ringwise.core.cluster.document_changes import ChangeRefused, first_document, form, join
 from ringwise.core.cluster.paxos import Change
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
-from ringwise.core.cluster.ring import OWN_NUMBERS, SLOTS, slot_of_row
+from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.consistency import QUORUM
 from ringwise.core.data.ballots import ballot_of
 from ringwise.core.data.keys import KEY_AT, BucketIncarnation, storage_key

@@ -8,7 +8,7 @@ from tests.core.replacing import FAST
 from tests.core.transcript import Scene
 from tests.server.racing import Grouped, Racing
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.consensus.step_pause import StepPause
 from ringwise.core.data.collections.collection_sync import stub
 from ringwise.core.data.collections.indexed_collection import as_indexed

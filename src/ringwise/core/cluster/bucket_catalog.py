@@ -19,17 +19,17 @@ from itertools import chain
 from itertools import count as count_from
 
 from ringwise.core.cluster.bucket_rules import LWW, MERGE, level_of
-from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules
-from ringwise.core.cluster.ring import (
+from ringwise.core.cluster.bucket_slots import (
     GROUPED,
     OWN_NUMBERS,
     OWN_NUMBERS_EACH,
     is_grouped,
     slot_in,
-    slot_of,
     slots_of_bucket,
-    tag_of,
 )
+from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules
+from ringwise.core.cluster.hash_tags import tag_of
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import LINEARIZABLE, LOCAL_BY_DEFAULT, QUORUM, RAISED_DEFAULT, RAISED_QUORUM, Level
 from ringwise.core.data.collections.indexed_collection import IndexedCollection

@@ -8,7 +8,7 @@ created. It gets a number that none had before, so a node that missed the end of
 The rules are N, the policy for siblings, the default R and W, the default time to live, and the engine.
 
 N of bucket 0 is that of all buckets that have none of their own. A bucket that was created with another N has slots of its own
-(ring.py). If N changes, the owners follow by moves (slot_moves.py). A grouped bucket has slots of its own, too.
+(bucket_slots.py). If N changes, the owners follow by moves (slot_moves.py). A grouped bucket has slots of its own, too.
 """
 
 from __future__ import annotations
@@ -19,6 +19,14 @@ from collections.abc import Collection
 import msgspec
 from msgspec import structs
 
+from ringwise.core.cluster.bucket_slots import (
+    GROUPED,
+    OWN_NUMBERS,
+    OWN_NUMBERS_EACH,
+    is_grouped,
+    own_range,
+    slots_of_bucket,
+)
 from ringwise.core.cluster.copies import Copies, copies_in, label_of, least_copies
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document
 from ringwise.core.cluster.document_changes import (
@@ -30,16 +38,7 @@ from ringwise.core.cluster.document_changes import (
     with_rules,
 )
 from ringwise.core.cluster.placement import plan
-from ringwise.core.cluster.ring import (
-    GROUPED,
-    OWN_NUMBERS,
-    OWN_NUMBERS_EACH,
-    OWN_RANGES,
-    OWN_SLOTS,
-    is_grouped,
-    own_range,
-    slots_of_bucket,
-)
+from ringwise.core.cluster.ring import OWN_RANGES, OWN_SLOTS
 from ringwise.core.consistency import QUORUM, STRONG, Level
 from ringwise.core.data.keys import ENGINES, MEMORY, first_incarnation
 from ringwise.core.errors import Failure
@@ -81,7 +80,7 @@ class Settings(msgspec.Struct, frozen=True):
     conditions: str | None = None
     atomic: bool | None = None
     quota_mb: int | None = None
-    grouped: bool | None = None  # is in the number of the bucket (ring.py)
+    grouped: bool | None = None  # is in the number of the bucket (bucket_slots.py)
 
 
 def find(document: Document, label: str) -> BucketRules | None:

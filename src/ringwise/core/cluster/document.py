@@ -5,7 +5,7 @@ A document is immutable. Functions in document_changes.py make the next one, and
 Invariants
 - Nodes look owners up in the table and never compute them, so two versions of the program cannot disagree about them (T2).
 - A preference list has N nodes of each data centre, or as many as there are members. N is that of the default bucket. A bucket
-  with another N has slots of its own (ring.py).
+  with another N has slots of its own (bucket_slots.py).
 - `changed()[slot]` is the epoch that last changed or reordered the owners of the slot (T4, T5). A flush changes no slot: the new
   incarnation is in the row keys, so other buckets are not disturbed (bucket_catalog.py).
 - Every member can read the `format` of the document (T6). A field that came with a later format keeps its default until

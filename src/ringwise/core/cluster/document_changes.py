@@ -17,6 +17,7 @@ from typing import Any
 
 import msgspec
 
+from ringwise.core.cluster.bucket_slots import own_range
 from ringwise.core.cluster.copies import Copies, label_of
 from ringwise.core.cluster.document import (
     NODE_ID_BYTES,
@@ -35,7 +36,7 @@ from ringwise.core.cluster.document import (
 )
 from ringwise.core.cluster.formats import FORMAT, FORMAT_BEFORE
 from ringwise.core.cluster.placement import plan
-from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS, own_range
+from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS
 from ringwise.core.cluster.voters import choose_voters
 from ringwise.core.data.keys import FLUSHES_MASK
 from ringwise.core.errors import ASK_STATUS

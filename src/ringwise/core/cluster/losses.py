@@ -7,8 +7,8 @@ from collections.abc import Collection, Mapping, Sequence, Set
 from typing import NamedTuple
 
 from ringwise.core.cluster.bucket_rules import copies_decided_by
+from ringwise.core.cluster.bucket_slots import slots_of_bucket
 from ringwise.core.cluster.document import SWITCHED, Document, NodeId, PreferenceList
-from ringwise.core.cluster.ring import slots_of_bucket
 
 
 class Loss(NamedTuple):

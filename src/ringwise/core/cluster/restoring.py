@@ -15,10 +15,11 @@ from msgspec import structs
 from xxhash import xxh3_128_hexdigest
 
 from ringwise.core.cluster.bucket_rules import Settings, copies_decided_by, is_name, with_settings
+from ringwise.core.cluster.bucket_slots import OWN_NUMBERS, OWN_NUMBERS_EACH, own_range
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document, Library, User
 from ringwise.core.cluster.document_changes import ChangeRefused, check_libraries, make_table, with_planned_table
 from ringwise.core.cluster.formats import FORMAT, Format
-from ringwise.core.cluster.ring import OWN_NUMBERS, OWN_NUMBERS_EACH, OWN_RANGES, OWN_SLOTS, SLOTS, own_range
+from ringwise.core.cluster.ring import OWN_RANGES, OWN_SLOTS, SLOTS
 from ringwise.core.cluster.users import check_users
 from ringwise.core.data.keys import ENGINES, first_incarnation
 

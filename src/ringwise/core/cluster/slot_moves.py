@@ -41,6 +41,7 @@ from typing import Any
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_rules import Settings, copies_decided_by, with_settings
+from ringwise.core.cluster.bucket_slots import own_range, slots_of_bucket
 from ringwise.core.cluster.copies import copies_in, label_of, least_copies
 from ringwise.core.cluster.document import (
     COPYING,
@@ -67,7 +68,7 @@ from ringwise.core.cluster.document_changes import (
     make_table_of_routes,
 )
 from ringwise.core.cluster.machines import Machine, machine_of
-from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS, own_range, slots_of_bucket
+from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS
 from ringwise.core.cluster.voters import choose_voters
 from ringwise.core.errors import ASK_STATUS
 

@@ -17,7 +17,7 @@ from math import inf
 from typing import NamedTuple, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.ring import can_be_tag
+from ringwise.core.cluster.hash_tags import can_be_tag
 from ringwise.core.consensus.acceptor import StepAcceptor
 from ringwise.core.consensus.step_pause import StepPause
 from ringwise.core.consensus.vote_table import SETTLED, GroupVotes, lane_of

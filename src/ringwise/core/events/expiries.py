@@ -17,7 +17,7 @@ from operator import itemgetter
 from typing import NamedTuple, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, is_memory_row, key_of
 from ringwise.core.data.merging.field_times import Expired, field_expires_between
 from ringwise.core.data.merging.lifetime import lifetime

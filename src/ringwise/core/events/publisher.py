@@ -15,8 +15,8 @@ from math import inf
 
 from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.cluster.first_live_owner import is_first
-from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging.expiries import expiring_hash
 from ringwise.core.data.merging.field_times import Expired, expiries_around

@@ -32,9 +32,10 @@ from itertools import islice
 from math import inf
 
 from ringwise.core import turn_end
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.cluster.document import NODE_ID_BYTES
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.cluster.ring import SLOTS, slot_of, slot_of_row
+from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data import record
 from ringwise.core.data.collections.collection_sync import SENT_WHOLE_MAX
 from ringwise.core.data.collections.indexed_collection import IndexedCollection

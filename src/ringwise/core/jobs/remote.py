@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.jobs.job import Job
 from ringwise.core.jobs.question import PeerQuestion
 from ringwise.core.peers import messages, refusals

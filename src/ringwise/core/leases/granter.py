@@ -23,7 +23,7 @@ from typing import Protocol
 from msgspec import structs
 
 from ringwise.core import turn_end
-from ringwise.core.cluster.ring import group_row, slot_of_row
+from ringwise.core.cluster.bucket_slots import group_row, slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging.linearizable import is_linearizable, needs_settling
 from ringwise.core.data.merging.versions import max_stamp

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from xxhash import xxh3_64_intdigest
 
-from ringwise.core.cluster.ring import group_row
+from ringwise.core.cluster.bucket_slots import group_row
 from ringwise.core.fibers import Work
 from ringwise.core.local.long_steps import LongSteps
 from ringwise.core.peers.messages import GroupLock

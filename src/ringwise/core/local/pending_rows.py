@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain
 
-from ringwise.core.cluster.ring import group_row, slot_of_row
+from ringwise.core.cluster.bucket_slots import group_row, slot_of_row
 from ringwise.core.data.keys import POSITION_BITS, key_of, position_of
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.local.interface import Store

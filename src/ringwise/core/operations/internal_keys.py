@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from ringwise.core.cluster.ring import can_be_tag
+from ringwise.core.cluster.hash_tags import can_be_tag
 
 is_internal_key = re.compile(
     rb"(?:decision|\{[^}]+\}receipt|(?P<untagged>\{\})receipt)"

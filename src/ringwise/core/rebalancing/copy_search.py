@@ -13,8 +13,9 @@ from contextlib import ExitStack, closing
 from functools import partial
 from itertools import chain, compress, count
 
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
+from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS
 from ringwise.core.jobs.job import never
 from ringwise.core.jobs.remote import PeerDown, Remote, RemoteFailed

@@ -17,8 +17,8 @@ from functools import partial
 from itertools import compress
 from math import inf
 
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.slot_moves import is_to_plan
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging.linearizable import needs_settling

@@ -14,6 +14,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from ringwise.core.cluster.bucket_rules import copies_decided_by
+from ringwise.core.cluster.bucket_slots import slots_of_bucket
 from ringwise.core.cluster.change_preview import count_slots
 from ringwise.core.cluster.copies import copies_in
 from ringwise.core.cluster.document import GIVEN_UP, REPLACED, Document, Former, Member, NodeId, names_of
@@ -21,7 +22,6 @@ from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.losses import needs_recovery
 from ringwise.core.cluster.machines import failure_domain, machine_of
 from ringwise.core.cluster.restoring import check_restoring
-from ringwise.core.cluster.ring import slots_of_bucket
 from ringwise.core.cluster.slot_moves import declare_all_lost, remove_all
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.peers.messages import Absence

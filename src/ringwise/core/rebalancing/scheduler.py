@@ -21,11 +21,11 @@ from typing import NamedTuple, TypeAlias
 
 from msgspec import structs
 
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import bootstrapped, plan_owners
 from ringwise.core.cluster.paxos import Paxos, ProposalFailed
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.slot_moves import (
     can_start,
     depart,

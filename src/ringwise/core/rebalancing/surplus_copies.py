@@ -31,8 +31,9 @@ from itertools import compress
 from math import inf
 from operator import and_
 
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
+from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import is_memory_row
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.handoff.hints import HintedHandoff

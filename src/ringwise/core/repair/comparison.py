@@ -13,7 +13,7 @@ from itertools import compress, count
 from operator import xor
 from typing import NamedTuple
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, key_of, position_of
 from ringwise.core.peers.messages import PARTS
 from ringwise.core.repair import hash_responder

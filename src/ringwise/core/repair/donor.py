@@ -16,8 +16,9 @@ from functools import partial
 from itertools import compress, islice
 from typing import NamedTuple
 
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
+from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, split_storage_key
 from ringwise.core.data.record import CHECKSUM, UNKNOWN
 from ringwise.core.data.row_batch import RowBatch, is_only_checksum

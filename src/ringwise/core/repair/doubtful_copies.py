@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.jobs.job import Job

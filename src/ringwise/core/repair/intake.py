@@ -15,7 +15,7 @@ from itertools import compress, groupby
 from operator import itemgetter
 from typing import NamedTuple
 
-from ringwise.core.cluster.ring import slot_of_row, slots_of_rows
+from ringwise.core.cluster.bucket_slots import slot_of_row, slots_of_rows
 from ringwise.core.data.collections.collection_sync import is_stub
 from ringwise.core.data.collections.head import decode_head, is_head
 from ringwise.core.data.collections.indexed_collection import as_indexed

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import extra_room_of, is_memory_row
 from ringwise.core.data.merging.copies import is_refused

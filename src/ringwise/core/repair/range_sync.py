@@ -21,7 +21,8 @@ from contextlib import closing
 from functools import partial
 from itertools import filterfalse, islice, takewhile
 
-from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
+from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections.collection_sync import FOR_PAGES
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row, may_have_pages
 from ringwise.core.data.merging.versions import max_stamp

@@ -19,7 +19,7 @@ from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.formats import Format
-from ringwise.core.cluster.ring import can_be_tag
+from ringwise.core.cluster.hash_tags import can_be_tag
 from ringwise.core.consistency import EACH, LOCAL, MAJORITY, RAISED_LOCAL_QUORUM, RAISED_QUORUM, Level
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.errors import Busy, Cause, Failure, QuorumNotReached, UnknownOutcome, as_unknown

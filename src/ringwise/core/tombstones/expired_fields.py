@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from msgspec import msgpack
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.consistency import ALL
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.errors import Failure

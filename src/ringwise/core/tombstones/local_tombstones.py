@@ -23,7 +23,9 @@ from operator import itemgetter, not_
 from typing import TypeAlias
 
 from ringwise.core import turn_end
-from ringwise.core.cluster.ring import HASHTAG, OWN_NUMBERS, SLOTS, slot_of_row
+from ringwise.core.cluster.bucket_slots import OWN_NUMBERS, slot_of_row
+from ringwise.core.cluster.hash_tags import HASHTAG
+from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.consensus.linearizable_keys import LinearizableKeys
 from ringwise.core.data.collections.head import collection_in, has_pages
 from ringwise.core.data.collections.indexed_collection import IndexedCollection

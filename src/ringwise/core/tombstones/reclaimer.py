@@ -20,8 +20,8 @@ from functools import partial
 from math import inf
 from typing import NamedTuple
 
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.cluster.formats import FORMAT_BEFORE
-from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.consensus.linearizable_keys import LinearizableKeys
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collections.collection_sync import is_stub, progress_of

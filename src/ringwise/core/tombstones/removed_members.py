@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES

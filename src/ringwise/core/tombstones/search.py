@@ -13,8 +13,8 @@ from functools import partial
 from math import inf
 from operator import and_
 
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.cluster.first_live_owner import is_first
-from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.replaced_types import replaced_types
 from ringwise.core.data.keys import extra_room_of

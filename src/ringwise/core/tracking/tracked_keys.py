@@ -21,7 +21,7 @@ from math import inf
 from typing import Protocol
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, extra_room_of, key_of
 from ringwise.core.local.shared_state import SharedState, TopologyChange
 from ringwise.core.peers.link import Link

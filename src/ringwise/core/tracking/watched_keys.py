@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, is_memory_row, key_of
 from ringwise.core.data.merging.field_times import Expired, expiries_around

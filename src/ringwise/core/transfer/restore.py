@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 from msgspec import msgpack
 from xxhash import xxh3_64_digest
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.collections.head import Generation, decode_head, is_head
 from ringwise.core.data.collections.indexed_collection import indexed_if_large
 from ringwise.core.data.collections.pages import Snapshot

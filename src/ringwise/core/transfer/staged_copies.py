@@ -12,7 +12,7 @@ from math import inf
 from typing import TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.amending import amended
 from ringwise.core.data.collections.building import Growing, placed

@@ -12,7 +12,7 @@ from functools import partial
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.forming import Forming
-from ringwise.core.cluster.ring import HASHTAG
+from ringwise.core.cluster.hash_tags import HASHTAG
 from ringwise.core.consensus.key_queue import Waiting
 from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consensus.proposer import Resolve

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Protocol
 
-from ringwise.core.cluster.ring import HASHTAG, tag_of
+from ringwise.core.cluster.hash_tags import HASHTAG, tag_of
 from ringwise.wire.resp import Request
 
 ALL_KEYS = b""  # In `Order.updating`, this holds back all commands. No real key is empty.

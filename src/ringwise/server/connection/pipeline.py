@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container
 from functools import partial
 
-from ringwise.core.cluster.ring import HASHTAG, tag_of
+from ringwise.core.cluster.hash_tags import HASHTAG, tag_of
 from ringwise.server.connection.admission_control import AdmissionControl
 from ringwise.server.connection.backlog import Backlog
 from ringwise.server.connection.clients import Client

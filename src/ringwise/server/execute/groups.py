@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.ring import HASHTAG
+from ringwise.core.cluster.hash_tags import HASHTAG
 from ringwise.core.consistency import LOCAL, Level
 from ringwise.server.connection.clients import Client
 from ringwise.server.execute.arguments import can_be, distinct

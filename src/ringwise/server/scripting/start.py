@@ -12,7 +12,7 @@ from functools import partial
 
 from msgspec import Struct
 
-from ringwise.core.cluster.ring import HASHTAG
+from ringwise.core.cluster.hash_tags import HASHTAG
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure, QuorumNotReached
 from ringwise.core.fibers import current, wait

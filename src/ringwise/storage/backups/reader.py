@@ -17,9 +17,10 @@ from typing import NamedTuple, TypeAlias, cast
 
 from xxhash import xxh3_64_intdigest
 
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.cluster.document import NodeId
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
+from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consensus.intents import intent_in
 from ringwise.core.consistency import LOCAL

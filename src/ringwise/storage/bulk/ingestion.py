@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from xxhash import xxh3_128_digest
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.collections.head import Generation, decode_head, is_head
 from ringwise.core.data.collections.pages import NUMBER_BYTES, Page, Snapshot
 from ringwise.core.data.collections.sent_pages import Pages

@@ -25,7 +25,8 @@ from itertools import chain, compress
 from math import inf
 from operator import itemgetter
 
-from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
+from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.memtable.cache import RecordCache

@@ -20,7 +20,8 @@ from itertools import compress
 from math import inf
 from operator import not_
 
-from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
+from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections.collection_changes import after_own_delta
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting

@@ -28,7 +28,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import compress
 
-from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
+from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, is_btree_row, is_memory_row
 from ringwise.core.local.counts import SIZE_AT
 from ringwise.core.local.interface import DropApproval

@@ -18,7 +18,8 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
+from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, key_of, storage_key
 from ringwise.core.data.merging.lifetime import NEVER, lifetime

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, storage_key
 from ringwise.core.data.merging import field_times

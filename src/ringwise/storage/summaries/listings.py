@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row, key_of, position_of, storage_key
 from ringwise.core.data.merging.lifetime import NEVER, lifetime, quick_lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, is_intact

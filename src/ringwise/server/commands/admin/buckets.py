@@ -11,11 +11,11 @@ from typing import Annotated, TypeAlias, cast
 
 from ringwise.core.cluster import bucket_rules as buckets
 from ringwise.core.cluster.bucket_rules import Settings
+from ringwise.core.cluster.bucket_slots import is_grouped
 from ringwise.core.cluster.copies import Copies, copies_in, copies_text, datacenter_named, parse_copies
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document
 from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.paxos import Change
-from ringwise.core.cluster.ring import is_grouped
 from ringwise.core.consistency import ALL, canonical
 from ringwise.core.errors import NoSuchBucket, QuorumNotReached, Refused
 from ringwise.core.fibers import wait
