@@ -74,8 +74,8 @@ class Pair(LockstepCluster[Store]):
         """Frames, bytes, and seconds of the processor. Gossip does not count, because it goes on all the time."""
         self._frames.clear()
         began_s = time.process_time()
-        self.nodes[0].repair.begin()
-        while self.nodes[0].repair.running:
+        self.nodes[0].maintenance.repair.begin()
+        while self.nodes[0].maintenance.repair.running:
             self.pass_time(TICK_MS)
         took_s = time.process_time() - began_s
         counted = [frame for frame in self._frames if not isinstance(decode(frame[FRAME_HEADER_BYTES:]), Gossip)]
@@ -93,7 +93,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         frames, size, _ = pair.round()
         assert all(store.fold(count) for store in pair.stores)
         one, two = (store.tree.roots for store in pair.stores)
-        assert one == two and pair.nodes[0].repair.tally.sent == 1, "it was not repaired"
+        assert one == two and pair.nodes[0].maintenance.repair.tally.sent == 1, "it was not repaired"
         equal_frames, equal_size, equal_s = min((pair.round() for _ in range(5)), key=lambda each: each[2])
         print(f"| {count:,} | {frames} | {size:,} | {equal_frames} | {equal_size} | {equal_s * 1000:.1f} |", flush=True)
 

@@ -113,7 +113,7 @@ def load(backup: Backup, cluster: Cluster, tasks: Sequence[Task] | None = None) 
 def requests_of(backup: Backup, cluster: Cluster, tasks: Sequence[Task]) -> Iterator[tuple[Machine, Request]]:
     """Yields the requests of `ringwise restore` for these tasks, each with the machine that is to get it."""
     machines = {node.id: cluster.machine(node.name) for node in cluster.nodes}
-    notes = {node.id: decode_notes(node.restore.notes.encode()) for node in cluster.nodes}
+    notes = {node.id: decode_notes(node.transfer.restore.notes.encode()) for node in cluster.nodes}
     document = cluster.nodes[0].topology.document
     assert document is not None
     owners = document.owners()
@@ -129,12 +129,12 @@ def requests_of(backup: Backup, cluster: Cluster, tasks: Sequence[Task]) -> Iter
                     assert node is not None
                     if isinstance(item, TaskRead):
                         note = TaskNote(name, item.records, item.roots.get(member, 0))
-                        yield machines[member], partial(node.restore.end_task, NAME, stream, offset, note)
+                        yield machines[member], partial(node.transfer.restore.end_task, NAME, stream, offset, note)
                     elif member in item.owners:
                         data = item.data
                         yield (
                             machines[member],
-                            partial(node.restore.take_piece, NAME, stream, offset, len(data), data),
+                            partial(node.transfer.restore.take_piece, NAME, stream, offset, len(data), data),
                         )
                         offsets[member] += len(data)
 

@@ -177,7 +177,7 @@ class Cluster:
 
     def change_buckets(self, change: Callable[[Document], Document | None]) -> None:
         """Applies a change to the buckets of a healthy cluster, and waits until all nodes have the new epoch."""
-        self.ask(self.machines[0], partial(self.nodes[0].change_buckets, change))
+        self.ask(self.machines[0], partial(self.nodes[0].topology_requests.change_buckets, change))
         self.scheduler.run_until(lambda: len({node.topology.epoch for node in self.nodes}) == 1, ASK_TIMEOUT_MS)
 
     def ask_to_replace(self, lost: Machine) -> None:
@@ -187,7 +187,7 @@ class Cluster:
         """
         for machine in self.machines:
             if machine is not lost and machine.node is not None and not machine.paused:
-                machine.input(machine.node.replace, lost.name, lambda _: None)
+                machine.input(machine.node.topology_requests.replace, lost.name, lambda _: None)
 
     # Machines report here.
 

@@ -161,7 +161,7 @@ class CopySimulation(Simulation):
                 asked += Pipeline(self.cluster, machine, [(key, "GET", "one") for key in DELETED]).operations
                 asked += Pipeline(self.cluster, machine, [(b"0:id:0", "INCR", "quorum")]).operations
                 if machine.node is not None and self.kind == "staging" and step:
-                    machine.input(machine.node.flush_all, lambda _: None)
+                    machine.input(machine.node.topology_requests.flush_all, lambda _: None)
             for machine in (each for each in self._members if each.node is not None):
                 Pipeline(self.cluster, machine, [(key, "GET", "all") for key in DELETED])  # It repairs what it finds.
             self._pass(STEP_MS)

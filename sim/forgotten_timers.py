@@ -25,13 +25,13 @@ def has_forgotten_phase(node: Node) -> bool:
 
     Call it after a turn, when True means a bug (core/turn_end.py).
     """
-    journal = node._shared.journal
-    replica = node.replica
+    journal = node.shared.journal
+    replica = node.replication.replica
     batches = (
         node.writes.open,
         node.reads.open,
         node.forwarding.open,
-        node.leases.open,
+        node.steps.leases.open,
         node.reads.quorum.repair.merged,
     )
     replies = (
@@ -39,7 +39,7 @@ def has_forgotten_phase(node: Node) -> bool:
         replica.synced_replies,
         replica.late_writes,
         replica.late_reads,
-        node.forward_receiver.replies,
+        node.routing.forward_receiver.replies,
     )
-    others = journal.entries, journal.first, journal.changed, node.waiters.untold, node.loader.to_fetch
+    others = journal.entries, journal.first, journal.changed, node.waiters.untold, node.shared.loader.to_fetch
     return not node.peers.turn.asked and any((*batches, *replies, *others))

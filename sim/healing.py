@@ -71,7 +71,7 @@ class HealingSimulation(Simulation):
         with small_ring():
             self.form()
             self._expect(self._is_whole, "the members get no links")
-            cluster.ask(cluster.machines[0], lambda done: cluster.nodes[0].set_healing(DELAY_S, done))
+            cluster.ask(cluster.machines[0], lambda done: cluster.nodes[0].topology_requests.set_healing(DELAY_S, done))
             self._write()
             self._expect(lambda: sum(each.outcome == "ok" for each in self._last.values()) >= 4, "no write succeeds")
             self._disturb()
@@ -213,7 +213,7 @@ class HealingSimulation(Simulation):
         def is_healed_by_repair() -> bool:
             for node in self.cluster.members:
                 assert node.node is not None
-                node.input(node.node.repair.begin)
+                node.input(node.node.maintenance.repair.begin)
             return self._scheduler.run_until(is_healed, TIMEOUT_MS / REPAIRS, 500)
 
         is_late = not any(is_healed_by_repair() for _ in range(REPAIRS))

@@ -387,8 +387,8 @@ class Machine:
             self.lose_disk(self.seed)
             world.scheduler.after(0.0, self.start)
             return
-        if node.copy_guard.verdict is not None:
-            self._give_up(node.copy_guard.verdict)
+        if node.membership.copy_guard.verdict is not None:
+            self._give_up(node.membership.copy_guard.verdict)
             return
         self._set_timer()
         packets = node.liveness.datagrams
@@ -476,12 +476,12 @@ class Machine:
         )
         node.witness = world.witness
         self._has_moved = topology.members.get(member.id, member).host != member.host
-        node.copy_guard.start(DiskMarkFile(disk), rng.randbytes)
+        node.membership.copy_guard.start(DiskMarkFile(disk), rng.randbytes)
         notes = disk.read(TASK_NOTES_FILE) if TASK_NOTES_FILE in disk.names() else None
-        node.restore.notes.start(notes, partial(disk.replace, TASK_NOTES_FILE), _never_damaged)
-        node.set_dialing(True)
+        node.transfer.restore.notes.start(notes, partial(disk.replace, TASK_NOTES_FILE), _never_damaged)
+        node.membership.copy_guard.set_dialing(True)
         node.liveness.watchers.append(partial(world.member_changed, self))
-        node.fallbacks.watchers.append(self._fallback_counted)
+        node.replication.fallbacks.watchers.append(self._fallback_counted)
         if node.replaced is not None:
             self.spare = True
             self._end("is no member any more", False)
@@ -530,16 +530,18 @@ class Machine:
         """
         node = self._node
         recorded = [self._at(each.host, each.peer_port).name for each in node.topology.members.values()]
-        if self._has_moved and not node.copy_guard.is_starting:
+        if self._has_moved and not node.membership.copy_guard.is_starting:
             self._has_moved = False
             self._propose_address()
-        announced = [self._at(*address).name for address in node.addresses().values()] if node.liveness.moves else []
+        announced = (
+            [self._at(*address).name for address in node.liveness.addresses().values()] if node.liveness.moves else []
+        )
         for name in recorded if self._has_moved else (self.seed, *recorded, *announced):
             if name != self.name and name not in self._links:
                 self._dial(name)
         if self._dialing and recorded and {*recorded} <= {self.name, *self._pauses_ms}:
             self._dialing = False
-            node.set_dialing(False)
+            node.membership.copy_guard.set_dialing(False)
 
     def _propose_address(self) -> None:
         node = self._node
@@ -577,8 +579,8 @@ class Machine:
         store = self._node.store
         if not store.failed:
             log_end = store.close()
-            if not (node.loader.damaged or node.dots.retired):
-                self._identity.stopped(log_end, node.dots.incarnation, node.dots.next_epoch)
+            if not (node.shared.loader.damaged or node.shared.dots.retired):
+                self._identity.stopped(log_end, node.shared.dots.incarnation, node.shared.dots.next_epoch)
         self._end("stopped", False)
 
     def end_fibers(self) -> None:
@@ -632,7 +634,7 @@ class Machine:
 
     def _send_hello(self, end: LinkEnd) -> None:
         if end.up:
-            end.greet(encode(self._node.hello()))
+            end.greet(encode(self._node.membership.handshake.hello()))
             self.later(HELLO_TIMEOUT_MS, self._check_greeted, end)
         else:
             self._link_down(end)
@@ -653,7 +655,7 @@ class Machine:
 
     def _receive_hello(self, end: LinkEnd, message: Message) -> None:
         assert isinstance(message, Hello), "the first frame is a Hello, even if later ones are lost or reordered"
-        reason = self._node.check_hello(message, end)
+        reason = self._node.membership.handshake.check_hello(message, end)
         if reason is not None or message.node == self._node.id:
             self.world.trace.event(self.name, f"refuses {message.name}: {reason}")
             self._close(end)

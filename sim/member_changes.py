@@ -72,14 +72,14 @@ class MemberChanges:
 
     def leave(self, machine: Machine) -> Steps:
         yield f"{machine.name} is to leave", 0.0
-        yield from self._ask(machine, lambda node, done: node.set_weight(machine.name, 0.0, done))
+        yield from self._ask(machine, lambda node, done: node.topology_requests.set_weight(machine.name, 0.0, done))
 
     def _set_any_weight(self) -> Steps:
         yield from self.set_weight(self._rng.choice(self._cluster.members), self._rng.choice(WEIGHTS))
 
     def set_weight(self, machine: Machine, weight: float) -> Steps:
         yield f"{machine.name} is to have the weight {weight}", 0.0
-        yield from self._ask(None, lambda node, done: node.set_weight(machine.name, weight, done))
+        yield from self._ask(None, lambda node, done: node.topology_requests.set_weight(machine.name, weight, done))
 
     def _any_copies(self) -> Copies:
         copies = {datacenter: self._rng.choice((2, 3, 4)) for datacenter in self._cluster.datacenters}
@@ -89,22 +89,22 @@ class MemberChanges:
         self._cluster.history.copies_changed = True
         yield f"there are to be {copies} copies", 0.0
         change = partial(change_bucket, label="0", settings=Settings(n=copies))
-        yield from self._ask(None, lambda node, done: node.change_buckets(change, done))
+        yield from self._ask(None, lambda node, done: node.topology_requests.change_buckets(change, done))
 
     def regroup(self) -> Steps:
         yield "the members are to regroup", 0.0
-        yield from self._ask(None, lambda node, done: node.regroup(done))
+        yield from self._ask(None, lambda node, done: node.topology_requests.regroup(done))
 
     def abort(self) -> Steps:
         yield "the change of the members is to be aborted", 0.0
-        yield from self._ask(None, lambda node, done: node.abort(done))
+        yield from self._ask(None, lambda node, done: node.topology_requests.abort(done))
 
     def remove(self, machine: Machine) -> Steps:
         """Kills a machine, and asks the others to remove it with its data. Then starts it again, since they must refuse it."""
         self._cluster.history.removed = True
         machine.crash(power=False)
         yield f"{machine.name} is dead, and is to be removed", 3 * ASK_PAUSE_MS
-        yield from self._ask(machine, lambda node, done: node.remove(machine.name, done))
+        yield from self._ask(machine, lambda node, done: node.topology_requests.remove(machine.name, done))
         machine.start()
 
     def _ask(self, machine: Machine | None, request: Request) -> Steps:

@@ -124,7 +124,7 @@ class Messages:
 
         def have_ended() -> bool:
             is_answered = all(each.outcome != "open" for each in self._cluster.history.operations)
-            return is_answered and not any(node.granter.names for node in self._cluster.nodes)
+            return is_answered and not any(node.replication.granter.names for node in self._cluster.nodes)
 
         self._scheduler.run_until(have_ended, 6 * ASK_TIMEOUT_MS)
 

@@ -222,7 +222,7 @@ class UndoSimulation(Simulation):
         def begin(member: bytes, order: Order) -> None:
             machine, node = working[member]
             copies = self._copies.enter_context(closing(MergedCopies(order, member, machine.kept_flush.opened)))
-            orders[machine] = order, node.undo.start(order, copies, why_stop)
+            orders[machine] = order, node.services.undo.start(order, copies, why_stop)
 
         head = FLUSH, before.encode(), before.bucket(0).prefix, keepers
         for member, share in share_out(slots, first.topology, working, keepers).items():

@@ -47,6 +47,7 @@ CORE = [
     "transactions",
     "tracking",
     "undo",
+    "layers",
 ]
 REPLICATION = ["reads", "writes"]  # the same
 ABOVE_THE_PACKAGES = {"acknowledgements", "bucket_view", "node", "topology_requests"}

@@ -38,19 +38,19 @@ def check_repairs(cluster: Cluster, keys: Sequence[bytes], rounds: bool, faults:
     yield from check_trees(cluster)
     for key, checksums in cluster.differences(keys):
         yield Violation("repaired", key, f"its owners differ after repair: {checksums}")
-    exchanged = sum(node.repair.tally.exchanged for node in cluster.nodes)
+    exchanged = sum(node.maintenance.repair.tally.exchanged for node in cluster.nodes)
     if faults and faults <= LOSSLESS_FAULTS and exchanged:
         yield Violation("needless", b"", f"{exchanged} keys were exchanged, although no frame was lost")
 
 
 def run_round(cluster: Cluster) -> bool:
     """Runs one round of anti-entropy on all nodes. Returns whether it found differences, or a comparison did not finish."""
-    tallies = [node.repair.tally for node in cluster.nodes]
+    tallies = [node.maintenance.repair.tally for node in cluster.nodes]
     before = sum(tally.differing + tally.unanswered for tally in tallies)
     for node in cluster.nodes:
-        node.repair.begin()
+        node.maintenance.repair.begin()
     ended = cluster.scheduler.run_until(
-        lambda: not any(node.repair.running for node in cluster.nodes), ROUND_TIMEOUT_MS
+        lambda: not any(node.maintenance.repair.running for node in cluster.nodes), ROUND_TIMEOUT_MS
     )
     return not ended or sum(tally.differing + tally.unanswered for tally in tallies) > before
 

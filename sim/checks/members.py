@@ -75,9 +75,9 @@ def _state(machine: Machine) -> str:
     if not machine.complete:
         document = node.topology.document
         moves = document.moves_left() if document is not None else 0
-        waits_for = [node.topology.name_of(peer) for peer in node.bootstrap.waits_for]
+        waits_for = [node.topology.name_of(peer) for peer in node.maintenance.bootstrap.waits_for]
         return f"{machine.name} at epoch {node.topology.epoch} knows of {moves} moves, and waits for {waits_for}"
-    if not node.surplus_copies.is_quiescent:
+    if not node.maintenance.surplus_copies.is_quiescent:
         return f"{machine.name} looks for surplus copies"
     return "" if node.hints.is_quiescent else f"{machine.name} has {node.hints.waiting} hints"
 

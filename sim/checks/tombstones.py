@@ -18,18 +18,20 @@ STEP_MS = 100.0
 def suspend_collection(cluster: Cluster) -> None:
     """Stops all nodes from beginning rounds of tombstone collection, and waits until the running rounds have ended."""
     for node in cluster.nodes:
-        node.tombstones.suspended = True
-    cluster.scheduler.run_until(lambda: not any(node.tombstones.running for node in cluster.nodes), step_ms=STEP_MS)
+        node.maintenance.tombstones.suspended = True
+    cluster.scheduler.run_until(
+        lambda: not any(node.maintenance.tombstones.running for node in cluster.nodes), step_ms=STEP_MS
+    )
 
 
 def check_collection(cluster: Cluster, keys: Sequence[bytes]) -> Iterator[Violation]:
     nodes = cluster.nodes
     # The first owner of a slot collects. Repair brings it the tombstones that only other owners have.
     for node in nodes:
-        node.repair.begin()
-    cluster.scheduler.run_until(lambda: not any(node.repair.running for node in nodes), step_ms=STEP_MS)
+        node.maintenance.repair.begin()
+    cluster.scheduler.run_until(lambda: not any(node.maintenance.repair.running for node in nodes), step_ms=STEP_MS)
     for node in nodes:
-        node.tombstones.suspended = False
+        node.maintenance.tombstones.suspended = False
 
     def remaining() -> Iterator[tuple[bytes, str]]:
         """Yields the key and the owner's name for each deleted or expired record that an owner still has."""
@@ -40,6 +42,8 @@ def check_collection(cluster: Cluster, keys: Sequence[bytes]) -> Iterator[Violat
 
     cluster.scheduler.run_until(lambda: not any(remaining()), TIMEOUT_MS, STEP_MS)
     for key, name in remaining():
-        states = [(node.name, node.tombstones.waits_for, node.tombstones.waiting) for node in nodes]
+        states = [
+            (node.name, node.maintenance.tombstones.waits_for, node.maintenance.tombstones.waiting) for node in nodes
+        ]
         text = f"{name} still has a dead record after {TIMEOUT_MS / 1000:.0f} s. Nodes wait for: {states}"
         yield Violation("collected", key, text)

@@ -119,4 +119,6 @@ def test_each_node_counts_the_keys_that_it_stores():
     assert all(is_served(cluster, "SET", key, "v") for key in keys)
     for node in cluster.nodes:
         cluster.run()
-        assert node.key_counts.stored == sum(node.id in node.topology.owners[slot_of(key.encode())] for key in keys)
+        assert node.keyspace.key_counts.stored == sum(
+            node.id in node.topology.owners[slot_of(key.encode())] for key in keys
+        )

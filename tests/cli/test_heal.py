@@ -49,11 +49,11 @@ def test_status_says_what_will_happen_when_and_each_step_is_audited_first(monkey
     def refuse(*_, **_fields):
         raise Overloaded("stderr", 1)
 
-    first.healer.audit = refuse
+    first.maintenance.healer.audit = refuse
     site.ringwise("heal", "1s")
     pass_seconds(site, 3)
     assert len(first.topology.members) == 4
-    first.healer.audit = lambda event, **fields: lines.append((event, fields))
+    first.maintenance.healer.audit = lambda event, **fields: lines.append((event, fields))
     pass_seconds(site, 2)
     assert lines == [("audit", {"by": "healing", "command": "remove n4"})] and len(first.topology.members) == 3
 

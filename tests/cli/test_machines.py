@@ -130,7 +130,7 @@ def join_slowly(site):
     site.listening |= dict.fromkeys(site.ports_of(new), new)
     new.store.flush_taken = lambda: False
     site.ask_to_join(new, site.nodes[0])
-    while not new.bootstrap.active:
+    while not new.maintenance.bootstrap.active:
         site.pass_time(50)
     return new
 

@@ -130,7 +130,7 @@ def test_a_record_that_the_peer_does_not_take_is_not_called_repaired(scene, monk
 
 
 def test_rounds_that_the_node_begins_by_itself_are_not_counted(scene):
-    call, own = scene._call, scene.cluster.nodes[0].repair
+    call, own = scene._call, scene.cluster.nodes[0].maintenance.repair
 
     def after_a_comparison(words):
         if not own.is_requested:
@@ -187,7 +187,7 @@ def test_a_peer_that_is_being_filled_is_named(scene):
     dead = cluster.die(2)
     lose(cluster, cluster.nodes[0], "n3")
     new = cluster.start_empty(2, dead.member)
-    new.bootstrap.timer.call = lambda: SOON
+    new.maintenance.bootstrap.timer.call = lambda: SOON
     cluster.ask_to_join(new, cluster.nodes[0])
     told = scene.repair("--json")
     assert told.exit_code == 1
@@ -217,7 +217,7 @@ def test_a_record_that_cannot_be_fetched_is_named(scene):
 
 def test_a_round_that_a_smaller_one_has_replaced_is_no_success(scene):
     def replace():
-        scene.cluster.nodes[0].repair.begin(7)
+        scene.cluster.nodes[0].maintenance.repair.begin(7)
         scene.meanwhile = lambda: None
 
     scene.meanwhile = replace

@@ -28,7 +28,7 @@ def view(node: Node, label: str) -> BucketView:
 
 def changed(cluster: Cluster, change: object) -> Document | Failure:
     answers: list[Document | Failure] = []
-    cluster.nodes[0].change_buckets(change, answers.append)  # type: ignore[arg-type]
+    cluster.nodes[0].topology_requests.change_buckets(change, answers.append)  # type: ignore[arg-type]
     for _ in range(30):
         cluster.pass_time(50)
     (answer,) = answers

@@ -25,12 +25,20 @@ def settle(cluster: Cluster, ticks: int = 5000) -> int:
             store.sync()
         documents = [node.topology.document for node in cluster.nodes]
         if all(document is not None and not document.settled for document in documents) and all(
-            node.surplus_copies.is_quiescent and node.hints.is_quiescent for node in cluster.nodes if not node.replaced
+            node.maintenance.surplus_copies.is_quiescent and node.hints.is_quiescent
+            for node in cluster.nodes
+            if not node.replaced
         ):
             return tick
     raise AssertionError(
         [
-            (n.name, n.topology.epoch, n.bootstrap.donors, n.surplus_copies.is_quiescent, n.hints.is_quiescent)
+            (
+                n.name,
+                n.topology.epoch,
+                n.maintenance.bootstrap.donors,
+                n.maintenance.surplus_copies.is_quiescent,
+                n.hints.is_quiescent,
+            )
             for n in cluster.nodes
         ]
     )

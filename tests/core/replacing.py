@@ -17,7 +17,7 @@ FAST = NodeConfig(repair_interval_ms=0, step_pause_ms=0)
 
 def lose(cluster: Cluster, asked: Node, name: str) -> LostMember | Failure:
     told: list[LostMember | Failure] = []
-    asked.replace(name, told.append)
+    asked.topology_requests.replace(name, told.append)
     for _ in range(20):
         cluster.run()
         if told:

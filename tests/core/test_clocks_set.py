@@ -45,7 +45,7 @@ class Clocks(Moves):
             self.ahead_ms[node.id] = ahead_ms
             if restart:
                 started = self.restart(node, node.member.peer_port)
-                started.dots.renew(next(self.runs).to_bytes(4, "big"))
+                started.shared.dots.renew(next(self.runs).to_bytes(4, "big"))
                 started.clock.last = node.clock.last
                 self.heal()
             self.wait(500)
@@ -195,7 +195,7 @@ def test_writes_go_on_after_tombstones_were_collected_in_the_future(restarted):
     cluster.go_ahead()
     cluster.do(cluster.nodes[0].put, KEY, OLD, ALL)
     cluster.do(cluster.nodes[0].update, KEY, "delete", (), ALL)
-    cluster.until(lambda: any(node.tombstones.collected for node in cluster.nodes))
+    cluster.until(lambda: any(node.maintenance.tombstones.collected for node in cluster.nodes))
     cluster.set_clocks(0, cluster.nodes[:restarted], restart=True)
     cluster.set_clocks(0)
     assert all(cluster.write(node, NEW, level) for level in (ALL, LINEARIZABLE) for node in cluster.nodes)

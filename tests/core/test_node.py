@@ -319,13 +319,13 @@ def test_t3_a_topology_that_cannot_be_saved_is_told_to_nobody_and_the_node_goes_
     def full(_state: bytes) -> None:
         raise OSError(28, "no space left on device")
 
-    a.votes.save, save = full, a.votes.save
+    a._votes.save, save = full, a._votes.save
     a.paxos.dirty = True
     a.paxos.outbox.append((b.id, EpochReport(99, False)))
     cluster.step(a)
     assert not (a.paxos.outbox or cluster.links[a.id, b.id].wire)
     assert [each.name for each in a.conditions.all()] == ["topology_unsaved"]
-    a.votes.save = save
+    a._votes.save = save
     cluster.step(a)
     assert not a.conditions.all()
 
@@ -548,7 +548,7 @@ def test_s4_a_damaged_record_is_fetched_from_the_other_owners() -> None:
         cluster.run()
         assert value(heard, 1 + index) == b"v"
     assert store.records[row(b"k")] == cluster.stores[1].records[row(b"k")], "healed, and logged"
-    assert a.loader.damaged == 2
+    assert a.shared.loader.damaged == 2
 
 
 def test_s4_a_damaged_record_is_not_an_absent_one() -> None:

@@ -95,7 +95,7 @@ def damage_the_hints(cluster, node):
 def damage_a_late_write(cluster, node):
     key = LATE + bytes(8) + LIVE.row_key(KEY)
     node.store.damaged.add(HINTS.row_key(key))
-    node.late_writes.add(key)
+    node.shared.late_writes.add(key)
     cluster.pass_time(10)
     node.store.loaded()
     return node
@@ -180,7 +180,7 @@ def test_a_filling_node_gets_its_donor_back_or_goes_on_without(cluster, is_back)
         cluster.heal()
     else:
         cluster.die(cluster.nodes.index(donor))
-        other.recover([donor.name], lambda _: None)
+        other.topology_requests.recover([donor.name], lambda _: None)
         cluster.until(lambda: donor.id in other.topology.former)
     expect_healthy(cluster)
 
@@ -196,7 +196,7 @@ def test_an_owner_that_cannot_give_up_its_slot(cluster, way):
     told = remedy(cluster, leaving, "slots_wait")
     assert told.startswith("run 'ringwise abort', and then check" if way == "bad disk" else f"start {second.name} on")
     if way != "start":
-        first.abort(lambda _: None)
+        first.topology_requests.abort(lambda _: None)
         cluster.until(lambda: leaving.id in leaving.topology.owners[SLOT])
         cluster.pass_time(100)
         assert "slots_wait" not in [each.name for each in leaving.conditions.all()]
@@ -224,7 +224,7 @@ def test_the_name_of_a_removed_member_is_free_after_the_moves(cluster):
     old, asked = cluster.die(cluster.nodes.index(cluster.owners[0])), cluster.others[-1]
     for node in cluster.nodes:
         node.store.sync_mode = "periodic"  # so no copying ends
-    asked.remove(old.name, lambda _: None)
+    asked.topology_requests.remove(old.name, lambda _: None)
     cluster.until(lambda: old.id in asked.topology.former)
     with pytest.raises(ChangeRefused, match="start it on an empty directory"):
         join(asked.topology.document, old.member)
@@ -238,7 +238,7 @@ def test_an_empty_node_waits_until_no_slot_moves(cluster):
     arriving.store.sync_mode = "periodic"
     assert isinstance(lose(cluster, asked, third.name), LostMember)
     cluster.move(first, third, arriving)
-    cluster.until(lambda: arriving.bootstrap.active)
+    cluster.until(lambda: arriving.maintenance.bootstrap.active)
     wait_to_join(cluster, cluster.start_empty(0, third.member), "slots are moving to other members: wait for them")
 
 

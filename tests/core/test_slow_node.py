@@ -95,8 +95,8 @@ def test_an_owner_that_is_at_long_work_and_slow_gets_the_time_that_it_allows_its
     cluster.step(node)
     for owner in owners:
         owner.now.slowness = 5.0
-        end_work = owner.long_steps.keep_busy(slot_of(b"another key"))
-        owner.long_steps._announce()
+        end_work = owner.shared.long_steps.keep_busy(slot_of(b"another key"))
+        owner.shared.long_steps._announce()
         end_work()
         cluster.step(owner)
         cluster.carry(cluster.links[owner.id, node.id])

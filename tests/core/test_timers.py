@@ -121,7 +121,7 @@ def hold_keys(scene, count):
     for n in range(count):
         scene.node("a").update(b"key%d" % n, "append", (b"x", 100), QUORUM, Heard(), 0)
     scene.run()
-    assert len(scene.node("a").granter.names) == count
+    assert len(scene.node("a").replication.granter.names) == count
 
 
 def block_clients(scene, count):

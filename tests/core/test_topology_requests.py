@@ -147,13 +147,13 @@ def test_a_flush_is_answered_only_once_a_majority_of_owners_holds_the_epoch() ->
     cluster, answers = Cluster(), Answers()
     first, second, third = cluster.nodes
     saved: list[bytes] = []
-    first.votes.save = saved.append
+    first._votes.save = saved.append
     learn = Learn(next_document(first))
     decide(first, Document.decode(learn.document))
     first.flush(answers.append, level=ONE)
     first.receive(cluster.links[first.id, second.id], learn)
     first.paxos._epochs[second.id] = 0  # as if nobody had been heard
-    first._requests._answer()
+    first.topology_requests._answer()
     assert not answers, "one of three, and it is not on disk"
     cluster.cut(first, second)
     cluster.cut(first, third)
@@ -202,7 +202,7 @@ def test_a_changed_bucket_is_answered_though_a_member_does_not_learn_of_it() -> 
     first = cluster.nodes[0]
     changed = document_changes.flush(document(first), 0)
     decide(first, changed)
-    first.change_buckets(lambda _: changed, answers.append)
+    first.topology_requests.change_buckets(lambda _: changed, answers.append)
     cluster.pass_time(BUCKET_WAIT_MS - 50)
     assert not answers
     cluster.pass_time(60)
@@ -222,8 +222,8 @@ def test_every_request_reports_a_failure_of_paxos(result: ProposalFailed, failur
     cluster.die(2)
     first = cluster.nodes[0]
     decide(first, result)
-    first.change_buckets(lambda _: None, answers.append)
-    first.replace("n3", answers.append)
+    first.topology_requests.change_buckets(lambda _: None, answers.append)
+    first.topology_requests.replace("n3", answers.append)
     assert [type(answer) for answer in answers] == [failure] * 2
     assert all(text in str(answer) for answer in answers)
     first.flush(answers.append)
@@ -235,8 +235,8 @@ def test_a_node_in_no_cluster_changes_nothing() -> None:
     cluster, answers = Cluster(), list[object]()
     new = cluster.start_empty(2, cluster.die(2).member)
     new.flush(answers.append)
-    new.change_buckets(lambda _: None, answers.append)
-    new.replace("n1", answers.append)
+    new.topology_requests.change_buckets(lambda _: None, answers.append)
+    new.topology_requests.replace("n1", answers.append)
     assert [type(answer) for answer in answers] == [NotReady] * 3
 
 
@@ -301,7 +301,7 @@ def test_t5_frames_of_a_dead_incarnation_are_refused_whatever_their_epoch() -> N
     link = cluster.back[first.id, second.id]
     second.receive(link, messages.Write(1, second.topology.epoch, 0, chunk))
     second.receive(link, messages.Read(2, second.topology.epoch, False, [slot_of(b"k")], rows, [b""]))
-    assert [reply for _, reply in second.replica.replies] == [WriteReply(1, [], [], [(0, refusals.STALE)])]
+    assert [reply for _, reply in second.replication.replica.replies] == [WriteReply(1, [], [], [(0, refusals.STALE)])]
     assert link.outbox == [messages.encode(messages.ReadReply(2, [], [], [(0, refusals.STALE)]))]
     cluster.run()
     assert not cluster.stores[1].log and not cluster.stores[1].records

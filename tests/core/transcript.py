@@ -113,7 +113,7 @@ class Scene(Moves):
         self.ids = {}  # by name
         super().__init__(count, config, datacenters)
         first = self.nodes[0]
-        fallbacks = first.fallbacks.order(first.topology.sets[first.topology.owner_set[SLOT]])
+        fallbacks = first.replication.fallbacks.order(first.topology.sets[first.topology.owner_set[SLOT]])
         self.ids = dict(zip(ascii_lowercase, [*(node.id for node in self.owners), *fallbacks], strict=False))
         self.names = {node: name for name, node in self.ids.items()}
         self.due, self.busy = {}, set()  # as a Client needs them

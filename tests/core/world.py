@@ -49,7 +49,7 @@ class World(Moves):
 
     def create(self, name: str, settings: Settings) -> None:
         change = partial(bucket_rules.create, name=name, settings=settings)
-        assert isinstance(self.decide(partial(self.eu[0].change_buckets, change)), Document)
+        assert isinstance(self.decide(partial(self.eu[0].topology_requests.change_buckets, change)), Document)
 
     def write_in(self, name: str, node: Node) -> bool:
         heard, view = Heard(), node.select(name)
@@ -60,7 +60,11 @@ class World(Moves):
     def remove_eu(self) -> None:
         self.heal()
         self.split(*self.eu)
-        self.until(lambda: isinstance(self.decide(partial(self.us[0].remove_datacenters, ["eu"], True)), Document))
+        self.until(
+            lambda: isinstance(
+                self.decide(partial(self.us[0].topology_requests.remove_datacenters, ["eu"], True)), Document
+            )
+        )
 
     def finish_moves(self, node: Node) -> None:
         for _ in range(2_000):

@@ -23,7 +23,7 @@ def test_the_format_waits_for_a_line_that_all_members_have(keys, proved, waits_f
     topology.format = Format.PROVED_PASSWORDS - 1
     trust = PeerTrust(node, keys, has_tls=True, admits_all=not keys)
     for other, its_keys in zip(others, proved, strict=True):
-        hello = msgspec.structs.replace(other.hello(), wants_proof=True)
+        hello = msgspec.structs.replace(other.membership.handshake.hello(), wants_proof=True)
         topology.formats[other.id] = Format.PROVED_PASSWORDS
         assert not trust.refusal(its_keys, hello)
         trust.note(hello, its_keys)

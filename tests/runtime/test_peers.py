@@ -289,7 +289,7 @@ def test_a_link_whose_hello_was_overtaken_is_dialled_again_without_a_warning(cap
     async def scenario(pair):
         for node, other in ((pair.first, pair.second), (pair.second, pair.first)):
             verdicts = iter([Overtaken(other.id, other.member.name)])
-            node.check_hello = lambda _hello, _link, verdicts=verdicts: next(verdicts, None)
+            node.membership.handshake.check_hello = lambda _hello, _link, verdicts=verdicts: next(verdicts, None)
         pair.a.update_dialers()
         await until(lambda: pair.first.hellos > 1 and bool(pair.first.links))
         assert not [record.message for record in caplog.records if record.levelname == "WARNING"]
@@ -450,7 +450,7 @@ def test_a_name_whose_addresses_all_refuse_has_a_closed_port(monkeypatch) -> Non
 @pytest.mark.parametrize("host", ["x" * 100, "a\0b", "", ".."])
 def test_an_impossible_host_is_reported_and_does_no_harm(host: str) -> None:
     async def scenario(pair: Pair) -> None:
-        home = pair.first.addresses()[pair.second.id]
+        home = pair.first.liveness.addresses()[pair.second.id]
         pair.first.moved_to[pair.second.id] = (host, home[1])
         pair.a.update_dialers()
         (dialer,) = pair.a._dialers.values()

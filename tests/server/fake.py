@@ -206,6 +206,9 @@ class FakeNode:
     def __init__(
         self, *, delay: bool = False, topology: Topology | None = None, me: int = 0, ordered: bool = False
     ) -> None:
+        # It stands for its own layers, too.
+        self.shared = self.transfer = self.replication = self.steps = self.keyspace = self.maintenance = self
+        self.services = self.topology_requests = self
         self.name = MEMBERS[me].name
         self.id = MEMBERS[me].id
         self.topology = formed_topology() if topology is None else topology
@@ -230,12 +233,14 @@ class FakeNode:
         self.late_writes: Any = SimpleNamespace(keys=set())
         self.fallbacks: Any = NoFallbacks()
         self.reads = SimpleNamespace(pending=SimpleNamespace(passed=0))
-        self.relays: Any = NoRelays()
+        self.writes = SimpleNamespace(quorum=SimpleNamespace(relays=NoRelays()))
         self.sloppy = False  # a stand-in counts for whatever is asked
         self.bootstrap: Any = NoFilling()
         self.surplus_copies = SimpleNamespace(dropped_slots=0)
         self.restore: Any = None
-        self.store = SimpleNamespace(backlog=Backlog(), budget=Budget(), find=lambda _slot, _row_key: None)
+        self.store = SimpleNamespace(
+            backlog=Backlog(), budget=Budget(), find=lambda _slot, _row_key: None, compute=self.compute
+        )
         self.tombstones: Any = NoReaping()
         self.reclaimer = SimpleNamespace(reclaimed_bytes=0, failed=0)
         self.delay = delay
@@ -263,7 +268,6 @@ class FakeNode:
         self.events: Any = SimpleNamespace(letters=frozenset(), tells_misses=False)
         self.scripts = Scripts(peers, self.topology, self.now, self.slices.later)
         self.pubsub = Broker(peers, self.topology, self.now, self.config, 1)
-        self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
         self.publishing_order = PublishingOrder(self.mutexes.enter, self.pubsub)
         self.member = MEMBERS[me]
         self.named_slots = NamedSlots(peers, self.topology, self.loader.read_pages)

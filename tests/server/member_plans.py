@@ -12,7 +12,7 @@ from ringwise.core.cluster.slot_moves import plan_moves
 
 def advance(node: FakeNode, *changes: Any) -> None:
     for change in changes:
-        node.change_buckets(change, lambda _: None)
+        node.topology_requests.change_buckets(change, lambda _: None)
 
 
 def plan_all(document: Any) -> Any:

@@ -78,7 +78,7 @@ class Day:
         return answers[0]
 
     def recover(self, survivor, *lost):
-        request = partial(survivor.node.recover, [machine.name for machine in lost])
+        request = partial(survivor.node.topology_requests.recover, [machine.name for machine in lost])
         while isinstance(answer := self.ask(survivor, request), Busy):
             self.wait(100)
         assert isinstance(answer, Document), answer

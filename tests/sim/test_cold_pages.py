@@ -57,14 +57,14 @@ def test_a_step_ends_although_its_record_is_evicted_during_each_read_of_a_page(m
         first, store = day.machines[0], day.machines[0].node.store
         day.call(first, "RW.AT", "all", "HSET", "h", *[word for n in range(50) for word in (n, "old")])
         assert day.ask(first, lambda then: store.checkpoint(lambda: None, then)) is None
-        read_pages = first.node.loader.read_pages
+        read_pages = first.node.shared.loader.read_pages
 
         def read_and_evict(job, then, **options):
             read_pages(job, lambda fault: store._cache.trim() or then(fault), **options)
 
         monkeypatch.setattr(PageReader, "row_now", lambda *_: None)
         monkeypatch.setattr(store._engine, "get_now", lambda _key: None)
-        monkeypatch.setattr(first.node.loader, "read_pages", read_and_evict)
+        monkeypatch.setattr(first.node.shared.loader, "read_pages", read_and_evict)
         day.wait(500)
         store._cache.trim()
         caller = Caller(first, "HDEL", "h", *range(0, 50, 10))

@@ -52,10 +52,10 @@ def test_a_returning_owner_keeps_them_and_their_later_changes_through_a_crash(he
     day.wait(3_000)
     third.start()
     day.until(lambda: all(all(map(node.is_up, node.topology.members)) for node in day.cluster.nodes))
-    tally = third.node.repair.tally
+    tally = third.node.maintenance.repair.tally
     while tally.rounds == tally.unanswered < 5:  # The copies overload a tiny memtable, which ends a round early.
         day.until(lambda: third.node.store.pressure < 1)
-        third.input(third.node.repair.begin)
+        third.input(third.node.maintenance.repair.begin)
         day.until(lambda rounds=tally.rounds: tally.rounds > rounds)
     assert tally.received == 5 and len(set(heads)) == 5
     run(day, first, "all", LATER)
@@ -76,4 +76,4 @@ def test_a_new_owner_gets_more_collections_than_a_donor_prepares_at_once(heads, 
     first, *_, new = day.machines
     run(day, first, "all", [f"SADD {{{number % 3}}}{number} 1 2 3 4 5 6" for number in range(60)])
     day.grow(first, new)
-    assert new.node.bootstrap.received > 40 and not new.node.bootstrap.unreadable and not heads
+    assert new.node.maintenance.bootstrap.received > 40 and not new.node.maintenance.bootstrap.unreadable and not heads

@@ -60,4 +60,4 @@ def test_no_power_cut_raises_an_alarm_in_any_sync_mode(mode):
             lambda: sum(a.is_up(b.id) for a in cluster.nodes for b in cluster.nodes) == 9, 20_000
         )
     assert not cluster.violations and not [each for node in cluster.nodes for each in node.conditions.all()]
-    assert all(len(node.disk_marks.lineage.runs) > 1 for node in cluster.nodes)
+    assert all(len(node.membership.disk_marks.lineage.runs) > 1 for node in cluster.nodes)

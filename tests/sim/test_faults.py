@@ -648,7 +648,7 @@ def coordinators_ignore_a_flush(patch: Patch) -> None:
 
     def ignore(self: Node) -> None:
         if self.topology.formed:
-            self._forming.resume()
+            self.membership.forming.resume()
 
     patch.setattr(Node, "_apply_topology", ignore)
 

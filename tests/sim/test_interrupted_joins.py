@@ -31,9 +31,9 @@ KEYS_OF_KIND = 6
 STAGES = {
     "rows are in memory": lambda new, _donor: new.store.ingested_share > 0,
     "pages wait for their head": lambda new, _donor: any(
-        each.ingestion.has_collections for each in new.bootstrap.donors.values()
+        each.ingestion.has_collections for each in new.maintenance.bootstrap.donors.values()
     ),
-    "rows are being flushed": lambda new, _donor: new.bootstrap.received and new.store.is_flushing,
+    "rows are being flushed": lambda new, _donor: new.maintenance.bootstrap.received and new.store.is_flushing,
     "the new owner answers reads": lambda new, _donor: any(
         new.id in each.serving and each.filling != new.id for each in new.topology.sets
     ),
@@ -96,7 +96,7 @@ def interrupted_join(stage, victim, is_refill, writes=WRITES):
     new.join(first.name)
 
     writer = Writer(first)
-    day.until(lambda: writer.go_on() or new.node.bootstrap.active, 10)
+    day.until(lambda: writer.go_on() or new.node.maintenance.bootstrap.active, 10)
     while not STAGES[stage](new.node, donor.node):
         day.wait(20 if stage == "the donor drops its slots" and not donor.node.store.is_flushing else 0.2)
         writer.go_on()
@@ -108,7 +108,7 @@ def interrupted_join(stage, victim, is_refill, writes=WRITES):
     machine.start()
     wrong = [(machine.name, row_key) for row_key, _ in served.items() - old_records(machine).items()]
     day.until(lambda: writer.go_on() or all(each.complete for each in day.machines))
-    day.until(lambda: all(node.surplus_copies.is_quiescent for node in day.cluster.nodes))
+    day.until(lambda: all(node.maintenance.surplus_copies.is_quiescent for node in day.cluster.nodes))
 
     assert writer.expected and {key: day.call(new, "GET", key) for key in writer.expected} == writer.expected
     for each in day.machines:
@@ -154,7 +154,7 @@ def test_a_new_owner_keeps_a_cached_key_only_if_a_majority_has_it(holders):
         node = next(each.node for each in day.machines if row_key in cached_records(each))
         node.eviction.evict(slot_of_row(row_key), row_key, node.store.find(slot_of_row(row_key), row_key))
     leaving = dead.node.id
-    day.ask(first, lambda then: first.node.set_weight(dead.name, 0.0, then))
+    day.ask(first, lambda then: first.node.topology_requests.set_weight(dead.name, 0.0, then))
     day.lose(dead)
     day.until(lambda: not any(leaving in first.node.topology.serving[slot_of_row(each)] for each in moving))
     copies = {sum(row_key in cached_records(each) for each in day.machines[:3]) for row_key in moving}

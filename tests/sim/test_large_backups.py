@@ -89,7 +89,7 @@ def move_to_a_new_cluster(day, seed):
 def load_twice(backup, cluster):
     backups.load(backup, cluster)
     for node in cluster.nodes:
-        cluster.ask(cluster.machine(node.name), partial(node.restore.forget_tasks, backups.NAME))
+        cluster.ask(cluster.machine(node.name), partial(node.transfer.restore.forget_tasks, backups.NAME))
     backups.load(backup, cluster)
 
 
@@ -159,7 +159,7 @@ def test_power_cuts_at_any_stage_lose_nothing_and_each_run_goes_on(day, monkeypa
     cluster.change_buckets(partial(end_restore, backup=backups.NAME))
     assert day.values(cluster.machines[0]) == [None] * 9 + [b"old"] * (len(KEYS) - 9)
     assert day.call(cluster.machines[1], "TTL", "session") > 8000
-    assert not any(decode_notes(node.restore.notes.encode()) for node in cluster.nodes)
+    assert not any(decode_notes(node.transfer.restore.notes.encode()) for node in cluster.nodes)
 
 
 def test_a_snapshot_with_a_damaged_page_is_refused(day):

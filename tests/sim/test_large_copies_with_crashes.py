@@ -89,7 +89,9 @@ def test_a_rename_is_whole_or_absent(seed, is_busy):
     renaming = Caller(rng.choice(machines), f"RENAME {source} {target}")
     members = MEMBERS
     if is_busy:
-        assert scheduler.run_until(lambda: any(each.node.copying.local._copies for each in machines), 5_000, 0.5)
+        assert scheduler.run_until(
+            lambda: any(each.node.transfer.copying.local._copies for each in machines), 5_000, 0.5
+        )
         writer = Caller(rng.choice(machines), f"ZADD {source} XX CH 99 m0")
         assert scheduler.run_until(lambda: writer.replies, 5_000, 0.5)
         members = {0: MEMBERS, 1: [*MEMBERS[1:], "m0"]}[writer.replies[0]]
@@ -152,7 +154,7 @@ def test_it_is_renamed_while_its_owners_change(seed, names):
     first, second, _, new = day.machines
     new.join(first.name)
     day.until(lambda: len(first.node.topology.members) == 4)
-    day.ask(first, lambda then: first.node.set_weight(second.name, 0.0, then))
+    day.ask(first, lambda then: first.node.topology_requests.set_weight(second.name, 0.0, then))
     last = rename_to_and_fro(day, names, "quorum", lambda: len(first.node.topology.members) == 3)
     second.spare = True
     expect_at_each_owner(day, names, last)

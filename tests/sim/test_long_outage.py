@@ -89,7 +89,7 @@ def test_every_type_leaves_a_remainder_that_goes_when_the_member_is_back(nodes, 
         keys = day.create(first) + day.create(day.machines[1], "2")
         day.until(lambda keys=keys: max(day.sizes(keys)) <= SMALL_BYTES, 250)
         day.wait(5_000)
-    assert sum(node.tombstones.waiting for node in day.cluster.nodes) == len(keys) + 2
+    assert sum(node.maintenance.tombstones.waiting for node in day.cluster.nodes) == len(keys) + 2
     assert sorted(day.call(first, "KEYS", "*")) == sorted(map(str.encode, KEYS[2:]))
     first.stop()
     day.until(lambda: not first.up)
@@ -123,7 +123,9 @@ def test_dead_records_are_not_read_again_and_again(monkeypatch):
     )
     day.wait(10_000)
     assert len(looks) <= 2 * 2 * len(old) and all(row_key.endswith(b"old") for row_key in looks)
-    assert sum(node.tombstones.backlog.present.value_bytes for node in day.cluster.nodes) > len(old) * len(VALUE)
+    assert sum(node.maintenance.tombstones.backlog.present.value_bytes for node in day.cluster.nodes) > len(old) * len(
+        VALUE
+    )
 
 
 def test_values_go_while_a_member_hangs():
@@ -178,7 +180,9 @@ def test_neither_old_nor_new_expired_values_count_towards_a_quota():
 
     def used_bytes():
         node = first.node
-        return day.ask(first, lambda then: node.key_counts.count(node.bucket, node.bucket.default, then)).size_bytes
+        return day.ask(
+            first, lambda then: node.keyspace.key_counts.count(node.bucket, node.bucket.default, then)
+        ).size_bytes
 
     before = used_bytes()
     assert first.node.bucket.rules.quota_mb == 1

@@ -52,7 +52,7 @@ def stored(machine):
 
 def heal(day, machine):
     day.until(lambda: not (machine.medium.lost or machine.node.store.backlog.unknown_slots))
-    day.until(lambda: machine.node.readiness.why_no_quorum() is None)
+    day.until(lambda: machine.node.services.readiness.why_no_quorum() is None)
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["cached", "restarted"])
@@ -83,7 +83,7 @@ def test_a_node_waits_for_the_owner_that_has_the_only_other_copy():
     day, values = values_after_a_loss_while_the_other_copy_is_away()
     first, second, victim = day.machines
     assert not values and isinstance(day.call(second, "SET", "lock", "taken", "NX"), Exception)
-    assert "needs the other owners" in victim.node.readiness.why_not()
+    assert "needs the other owners" in victim.node.services.readiness.why_not()
     first.start()
     heal(day, victim)
     day.lose(first)
@@ -103,7 +103,7 @@ def test_the_search_for_surplus_copies_waits_for_the_refill():
     day.wait(30_000)
     away.start()
     heal(day, victim)
-    day.until(lambda: victim.node.surplus_copies.is_quiescent)
+    day.until(lambda: victim.node.maintenance.surplus_copies.is_quiescent)
     assert [each.name for each in victim.node.conditions.all()] == ["records_damaged"]
 
 
@@ -123,7 +123,7 @@ def test_a_range_costs_one_new_incarnation():
     victim = day.machines[2]
     damage(day, victim)
     heal(day, victim)
-    assert victim.node.loader.damaged == 1
+    assert victim.node.shared.loader.damaged == 1
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["cached", "restarted"])
@@ -135,7 +135,7 @@ def test_the_only_copy_is_never_called_absent(restarts):
     assert flush(day, alone) is None
     restart(day, alone)
     assert all(isinstance(each, Exception) if restarts else each == b"old" for each in day.values(alone))
-    day.until(lambda: "has lost records" in (alone.node.readiness.why_no_quorum() or ""))
+    day.until(lambda: "has lost records" in (alone.node.services.readiness.why_no_quorum() or ""))
 
 
 def test_summaries_are_made_again_without_other_owners():
@@ -154,12 +154,12 @@ def test_promises_on_steps_outlast_the_loss_of_their_rows(restarts):
     victim = day.machines[2]
     script = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])"
     assert day.call(victim, "EVAL", script, 2, "{g}a", "{g}b") == 1
-    promised = max(group.promised for group in victim.node.step_acceptor.groups.values())
+    promised = max(group.promised for group in victim.node.steps.acceptor.groups.values())
     damage(day, victim, restarts=restarts)
     heal(day, victim)
     restart(day, victim)
-    day.until(lambda: victim.node.step_acceptor.is_loaded and victim.node.hints.ready)
-    assert victim.node.step_acceptor._floor >= promised
+    day.until(lambda: victim.node.steps.acceptor.is_loaded and victim.node.hints.ready)
+    assert victim.node.steps.acceptor._floor >= promised
     heal(day, victim)
     assert day.call(victim, "EVAL", script, 2, "{g}a", "{g}b") == 2
 
@@ -167,7 +167,7 @@ def test_promises_on_steps_outlast_the_loss_of_their_rows(restarts):
 def test_a_node_whose_flushes_fail_is_unready_while_it_refuses_writes():
     day = Day(memtable_bytes=20_000)
     victim = day.machines[2]
-    engine, readiness = victim.node.store._engine, victim.node.readiness
+    engine, readiness = victim.node.store._engine, victim.node.services.readiness
     victim.node.store.conditions = victim.node.conditions  # as in a real process
     engine.fail_flushes = True
     day.call(victim, "SET", "key", "value")

@@ -51,7 +51,7 @@ def test_every_change_of_members_leads_to_recovery():
     day.until(lambda: lost[0].node.paxos.refused)
     assert "ringwise status" in lost[0].node.paxos.refused.reason
     for names in (["n2"], ["n1", "n2", "n3"]):
-        assert isinstance(day.ask(left, partial(left.node.recover, names)), Refused)
+        assert isinstance(day.ask(left, partial(left.node.topology_requests.recover, names)), Refused)
     day.recover(left, *lost)
     day.settle(lost[1])  # the node that was refused has gone on asking
 
@@ -131,17 +131,17 @@ def test_a_change_that_is_under_way_does_not_hinder(change):
     assert day.call(first, "RW.MEMBERS", "PACE", 10)[0] == b"epoch"
     if change == "leaves":
         left, lost = first, day.machines[1:4]
-        day.ask(first, partial(first.node.set_weight, "n1", 0.0))
+        day.ask(first, partial(first.node.topology_requests.set_weight, "n1", 0.0))
     elif change == "joins":
         left, lost = first, [second, third]
         day.machines[3].join("n1")
-        day.until(lambda: day.machines[3].node.bootstrap.active, 1)
+        day.until(lambda: day.machines[3].node.maintenance.bootstrap.active, 1)
     else:
         left, lost = first, [second]
         day.lose(third)
-        day.ask(first, partial(first.node.replace, "n3"))
+        day.ask(first, partial(first.node.topology_requests.replace, "n3"))
         third.join("n1")
-        day.until(lambda: third.node.bootstrap.active and first.node.is_up(third.node.id), 1)
+        day.until(lambda: third.node.maintenance.bootstrap.active and first.node.is_up(third.node.id), 1)
     expected = [b"old" if left.node.id in left.node.topology.owners[slot_of(key.encode())] else None for key in KEYS]
     day.lose(*lost)
     day.recover(left, *lost)

@@ -57,4 +57,4 @@ def test_a_read_fetches_nothing_while_the_owners_drop_removed_fields(monkeypatch
                 assert day.call(first, *words) == 1
             assert day.call(day.machines[step % 3], "HLEN", "h") == 1
             day.wait(50)
-        assert any(node.tombstones.collected for node in day.cluster.nodes)
+        assert any(node.maintenance.tombstones.collected for node in day.cluster.nodes)

@@ -49,7 +49,7 @@ class Drops:
 
     def _judge(self, copies, slots):
         running = [each for each in self.machines if each.node is not None]
-        (donor,) = [each for each in running if each.node.surplus_copies is copies]
+        (donor,) = [each for each in running if each.node.maintenance.surplus_copies is copies]
         others = [live_records(each) for each in running if each is not donor]
         are_all_up = all(each.node is not None or each.spare for each in self.machines)
         for row_key, record in live_records(donor).items():

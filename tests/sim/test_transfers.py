@@ -75,7 +75,7 @@ def test_a_new_owner_copies_it_also_after_a_crash(board):
     first, *_, new = board.machines
     new.join(first.name)
     board.until(lambda: len(first.node.topology.members) == 4)
-    board.ask(first, lambda then: first.node.set_weight("n2", 0.0, then))
+    board.ask(first, lambda then: first.node.topology_requests.set_weight("n2", 0.0, then))
     board.until(lambda: len(board.staged) > 2)
     new.crash(power=True)
     new.start()
@@ -102,7 +102,7 @@ def test_a_damaged_one_comes_back_although_that_takes_many_request_timeouts(boar
         second.medium.damage(key)
     board.change(first, 40)
     board.check()
-    assert second.node.loader.damaged == 1
+    assert second.node.shared.loader.damaged == 1
 
 
 @pytest.mark.parametrize(

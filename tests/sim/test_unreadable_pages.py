@@ -50,7 +50,7 @@ def test_a_command_gets_its_reply_and_the_node_its_record(day, name, victim):
         machine.medium.damage(key)
     assert day.call(day.machines[0], *words) == reply
     day.wait(1_000)
-    assert machine.node.loader.damaged == 1
+    assert machine.node.shared.loader.damaged == 1
     day.cut_off(machine)
     assert day.call(machine, "RW.AT", "one", "HMGET", "{h}", *FIELDS) == [b"1"] * 7 + [value] + [b"1"] * 52
 
@@ -81,7 +81,7 @@ def test_pages_that_a_salvage_has_removed_come_back_unasked(day):
     pages = list(filter(is_page, machine.medium.sorted_keys()))
     machine.medium.bad_blocks.append(LostRange(pages[3], pages[6]))
     day.ask(machine, lambda then: machine.node.store.checkpoint(lambda: None, then))
-    day.until(lambda: machine.node.loader.damaged == 2)
+    day.until(lambda: machine.node.shared.loader.damaged == 2)
     day.wait(1_000)
     day.cut_off(machine)
     assert day.call(machine, "RW.AT", "one", "HVALS", "{h}") == [b"1"] * 60

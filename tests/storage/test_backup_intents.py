@@ -28,7 +28,7 @@ def test_a_restore_finishes_an_intent_only_if_its_step_has_committed(tmp_path):
     scene.send("c", "MSETNX x 1 y 2")
     while not scene.output:
         scene.hop()
-        has_intent = any(len(node.step_acceptor.pending_slots()) > 1 for node in scene.nodes)
+        has_intent = any(len(node.steps.acceptor.pending_slots()) > 1 for node in scene.nodes)
         seen += [(restored(scene, tmp_path / str(len(seen))))] if has_intent else []
     assert seen[0] == [] and seen[-1] == [b"x", b"y"] and all(each in (seen[0], seen[-1]) for each in seen)
 
@@ -57,10 +57,10 @@ def test_the_pause_of_a_backup_begins_whatever_the_step_has_reached():
         if scene.output:
             break
         for node in scene.nodes:
-            node.step_pause.begin(lambda paused=paused: paused.append(True))
+            node.steps.keys.pause.begin(lambda paused=paused: paused.append(True))
         output = scene.command("tick", "30")
-        assert len(paused) == 3 and not any(node.step_acceptor.pending_slots() for node in scene.nodes)
+        assert len(paused) == 3 and not any(node.steps.acceptor.pending_slots() for node in scene.nodes)
         for node in scene.nodes:
-            node.step_pause.end()
+            node.steps.keys.pause.end()
         assert output + scene.command("tick", "50") == ["c< 1"]
     assert hops > 3

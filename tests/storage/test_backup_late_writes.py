@@ -25,7 +25,7 @@ def test_a_restore_has_the_late_writes(tmp_path, has_register, is_row, stamp, sh
     for node in nodes[:2] if has_register else ():
         node.store.put(slot_of(b"k"), row_key, b"", agreed)
     if is_row:
-        nodes[2].late_writes.keep(row_key, late)
+        nodes[2].shared.late_writes.keep(row_key, late)
     else:
         nodes[2].store.put(slot_of(b"k"), row_key, b"", late)
     ((slot, row, record),) = records_in(Backup([snapshot_of(node, tmp_path / node.name) for node in nodes]))

@@ -205,7 +205,7 @@ def test_a_damaged_block_does_not_prevent_the_start(scene: Scene) -> None:
         store.end_turn()
         worker.drain()
         cluster.run()
-    assert node.loader.damaged == 1 and encoded(heard.outcomes[0][1]) == encoded(scene.state)
+    assert node.shared.loader.damaged == 1 and encoded(heard.outcomes[0][1]) == encoded(scene.state)
     again = Store(scene.machine.disk, engine, worker, scene.machine.config, scene.machine.clock_ms)
     assert encoded(again.find(SLOT, RKEY)) == encoded(scene.state), "the log has the fetched record"
 

@@ -70,7 +70,7 @@ class Admission:
             self._turn.enter()
             node.paxos.create_cluster(node.member, secrets.token_bytes(16), settings.replicas)
         document = node.topology.document
-        if document is None or node.replaced is not None or node.copy_guard.verdict is not None:
+        if document is None or node.replaced is not None or node.membership.copy_guard.verdict is not None:
             return
         if scouts:
             if self._stop.is_set():
@@ -86,7 +86,7 @@ class Admission:
         # A worker saves the first topology. Only then is the directory bound to its cluster and name, so that a crash keeps both.
         while not (node.topology.saved_epoch or self._stop.is_set()):
             await asyncio.sleep(SAVE_POLL_S)
-        while was_member and node.copy_guard.is_starting and not self._stop.is_set():
+        while was_member and node.membership.copy_guard.is_starting and not self._stop.is_set():
             await asyncio.sleep(SAVE_POLL_S)
         await self._turn.ended()
 
@@ -116,13 +116,13 @@ class Admission:
         members = self._node.topology.members
         recorded = {member.id: (member.host, member.peer_port) for member in members.values()}
         own = node.member.host, node.member.peer_port
-        if recorded.get(node.id, own) == own or len(members) == 1 or not node.disk_marks.is_in_force:
+        if recorded.get(node.id, own) == own or len(members) == 1 or not node.membership.disk_marks.is_in_force:
             return []
         if self._settings.seeds:
             self._peers.introduction.require()
         scouts = self._peers.scout(sorted(set(recorded.values()) - {own}))
         while not self._stop.is_set():
-            if all(each.found or each.failure for each in scouts) and not node.copy_guard.is_doubted:
+            if all(each.found or each.failure for each in scouts) and not node.membership.copy_guard.is_doubted:
                 break
             await asyncio.sleep(SAVE_POLL_S)
         return scouts
@@ -138,12 +138,14 @@ class Admission:
         report_s = loop.time() + QUIET_S
         while not self._stop.is_set():
             barred = [each for each in scouts if each.hello is not None and not introduction.admits(each.hello)]
-            if not barred and not node.copy_guard.is_doubted:
+            if not barred and not node.membership.copy_guard.is_doubted:
                 break
             if barred and loop.time() >= report_s:
                 reason = self._why_not_introduced(barred[0])
                 self._turn.enter()
-                node.fail_waiting(NotReady("this node is at a new address, and its --join does not name its cluster"))
+                node.membership.forming.fail_waiting(
+                    NotReady("this node is at a new address, and its --join does not name its cluster")
+                )
                 if not is_told:
                     log.warning("waiting", reason=reason)
                     systemd.notify(f"waiting: {reason}")

@@ -111,13 +111,13 @@ class NodeJobs:
         if self._pause is not None:
             self._pause[1].cancel()
         self._pause = backup, asyncio.get_running_loop().call_later(PAUSE_S, self.resume_steps, backup)
-        self._node.step_pause.begin(done)
+        self._node.steps.keys.pause.begin(done)
 
     def resume_steps(self, backup: str) -> None:
         self._pause_timer(backup).cancel()
         self._pause = None
         self._enter_turn()
-        self._node.step_pause.end()
+        self._node.steps.keys.pause.end()
         self._tell_cut()
 
     def await_cut(self, done: Callable[[], None]) -> None:

@@ -314,7 +314,7 @@ class NodeMetrics(Collector):
             "ringwise_build_info": By(("version", "python_version"), {(__version__, platform.python_version()): 1}),
             "ringwise_node_info": By(("node", "cluster"), {(node.name, cluster): 1}),
             "ringwise_ready": http.app.why_not_ready() is None,
-            "ringwise_quorum": node.readiness.why_no_quorum() is None,
+            "ringwise_quorum": node.services.readiness.why_no_quorum() is None,
             "ringwise_condition": By(("name", "severity"), conditions),
             "ringwise_commands_total": By(("family",), _NO_COMMANDS | families),
             "ringwise_hottest_key_share_ratio": max((each.share for each in hottest), default=0.0),
@@ -375,9 +375,9 @@ class NodeMetrics(Collector):
         node = self.node
         document = self.node.topology.document
         hints = node.hints
-        repair = node.repair.tally
-        bootstrap = node.bootstrap
-        tombstones = node.tombstones
+        repair = node.maintenance.repair.tally
+        bootstrap = node.maintenance.bootstrap
+        tombstones = node.maintenance.tombstones
         return {
             "ringwise_slot_moves_left": document.moves_left() if document is not None else 0,
             "ringwise_slot_moves_done": moves_made(document) if document is not None else 0,
@@ -388,10 +388,10 @@ class NodeMetrics(Collector):
             "ringwise_hints_handed_over_total": hints.handed_over,
             "ringwise_hints_sent_bytes_total": hints.bytes,
             "ringwise_hints_dropped_total": hints.dropped,
-            "ringwise_unreserved_turns_total": node.leases.without_majority,
-            "ringwise_reservations_ended_early_total": node.granter.ended_early,
-            "ringwise_fallback_writes_total": node.fallbacks.writes,
-            "ringwise_fallback_reads_total": node.fallbacks.reads,
+            "ringwise_unreserved_turns_total": node.steps.leases.without_majority,
+            "ringwise_reservations_ended_early_total": node.replication.granter.ended_early,
+            "ringwise_fallback_writes_total": node.replication.fallbacks.writes,
+            "ringwise_fallback_reads_total": node.replication.fallbacks.reads,
             "ringwise_reads_past_transactions_total": node.reads.pending.passed,
             "ringwise_repair_rounds_total": repair.rounds,
             "ringwise_repair_unanswered_total": repair.unanswered,
@@ -405,8 +405,8 @@ class NodeMetrics(Collector):
             "ringwise_bootstrap_progress_ratio": bootstrap.share if bootstrap.active else 1,
             "ringwise_bootstrap_keys_received_total": bootstrap.received,
             "ringwise_bootstrap_received_bytes_total": bootstrap.received_bytes,
-            "ringwise_relayed_writes_total": node.relays.relayed,
-            "ringwise_relayed_writes_repeated_total": node.relays.repeated,
+            "ringwise_relayed_writes_total": node.writes.quorum.relays.relayed,
+            "ringwise_relayed_writes_repeated_total": node.writes.quorum.relays.repeated,
             "ringwise_merges_total": node.merging.merged,
             "ringwise_merges_failed_total": node.merging.failed,
             "ringwise_dot_collisions_total": alarms["dot_collision"],
@@ -439,13 +439,13 @@ class NodeMetrics(Collector):
             "ringwise_slots_without_tree": backlog.unknown.count(1, 0, self.node.topology.slots),
             "ringwise_flush_pressure_ratio": store.pressure,
             "ringwise_disk_bytes": By(("kind",), {"log": store.log_bytes, "tables": engine.table_bytes}),
-            "ringwise_disk_reserve_bytes": self.node.disks.space.reserve_bytes,
+            "ringwise_disk_reserve_bytes": self.node.keyspace.disks.space.reserve_bytes,
             "ringwise_growth_refused": any(bucket.lacks_disk for bucket in self.node.quotas.full),
             "ringwise_log_lines_dropped_total": log.dropped_lines(),
             # These have the names that all Prometheus client libraries use. The collector of Python's library would list each
             # open file, and so hold the event loop for 15 ms if there are 10,000 connections.
             "process_cpu_seconds_total": time.process_time(),
-            "process_start_time_seconds": self.node.started_ms / 1000,
+            "process_start_time_seconds": self.node.shared.started_ms / 1000,
             "process_max_fds": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
         }
         if disk.total:  # Otherwise the size is unknown, and zeros would raise the alerts on full disks.

@@ -123,7 +123,7 @@ class Peers:
         self._closed = False
         self._is_dialing = True  # the first attempts to reach the members have not ended
         self._dialing_limit: asyncio.Task[None] | None = None
-        node.set_dialing(True)
+        node.membership.copy_guard.set_dialing(True)
         self.trust.update()
 
     async def listen(self, address: Address, shares_machine: bool = False) -> None:
@@ -182,7 +182,7 @@ class Peers:
         """Accepts or refuses a link by the peer's Hello, or closes it if only that was needed. No `dialer` means incoming."""
         if not link.check_trust(hello):
             return
-        reason = self.node.check_hello(hello, link)
+        reason = self.node.membership.handshake.check_hello(hello, link)
         if reason is None:
             self._note_trusted(link, hello)
         if isinstance(reason, Copy):
@@ -282,7 +282,8 @@ class Peers:
         if document is None or self._closed:
             return
         addresses = {
-            node: (host, port + self._port_offset(node)) for node, (host, port) in self.node.addresses().items()
+            node: (host, port + self._port_offset(node))
+            for node, (host, port) in self.node.liveness.addresses().items()
         }
         for node, dialer in list(self._dialers.items()):
             if addresses.get(node) != dialer.address:
@@ -327,7 +328,7 @@ class Peers:
         if self._is_dialing:
             self._is_dialing = False
             self.turn.enter()
-            self.node.set_dialing(False)
+            self.node.membership.copy_guard.set_dialing(False)
 
     def use_keys(self, keys: Sequence[bytes]) -> None:
         """Takes the keys of changed password files. Inside TLS, the links prove them anew, and need not be closed for that."""
@@ -358,7 +359,7 @@ class Peers:
 
     def hello(self, address: Address | None = None) -> bytes:
         """Returns this node's encoded Hello. If `address` is given, it replaces the node's own."""
-        hello = msgspec.structs.replace(self.node.hello(), wants_proof=self.trust.wants_proof)
+        hello = msgspec.structs.replace(self.node.membership.handshake.hello(), wants_proof=self.trust.wants_proof)
         if address is not None:
             hello = msgspec.structs.replace(hello, host=address[0], peer_port=address[1])
         return encode(hello if self.cipher is None else msgspec.structs.replace(hello, datagram_key=self.cipher.key))

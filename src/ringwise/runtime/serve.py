@@ -285,14 +285,14 @@ class Process:
             on_flush=flushed.hold,
             kept_snapshot=flushed.opened,
         )
-        node.copy_guard.start(disk_mark_file, secrets.token_bytes)
+        node.membership.copy_guard.start(disk_mark_file, secrets.token_bytes)
         flushed.resume(node.topology.epoch)
-        node.restore.notes.start(
+        node.transfer.restore.notes.start(
             disk.read(TASK_NOTES_FILE) if TASK_NOTES_FILE in disk.names() else None,
             partial(disk.replace, TASK_NOTES_FILE),
             partial(log.warning, "task_notes_unreadable"),
         )
-        node.named_slots.start(
+        node.keyspace.named_slots.start(
             disk.read(NAMED_SLOTS_FILE) if NAMED_SLOTS_FILE in disk.names() else None,
             partial(disk.replace, NAMED_SLOTS_FILE),
             log.LimitedWarning("slots_file_failed").log,
@@ -312,7 +312,7 @@ class Process:
         )
         self._admission = Admission(node, peers, turn, settings, stop)
         self.check_versions = self._admission.check_versions
-        self._reserve_watch = ReserveWatch(disk, store, engine, node.disks, flushed, one_thread(), settings)
+        self._reserve_watch = ReserveWatch(disk, store, engine, node.keyspace.disks, flushed, one_thread(), settings)
         job_worker = ThreadWorker(loop, enter_turn, _fail, threads=1)
         self._jobs = NodeJobs(node, store, engine, settings.data_dir, job_worker, enter_turn, flushed)
         is_dev = settings.stop_with_stdin and not settings.shares_ports  # `ringwise dev` has started it
@@ -345,8 +345,8 @@ class Process:
             connections_max=file_limits.clients,
             first_id=first_id_of(node.id),
         )
-        node.healer.audit = log.audit
-        node.member_clients.serve(partial(answer_member, clients))
+        node.maintenance.healer.audit = log.audit
+        node.services.member_clients.serve(partial(answer_member, clients))
         self._server = server = ClientServer(loop, turn, node, clients, self._holds_back, tls)
         registry = CollectorRegistry()
         limits = replace(LIMITS, connections_max=file_limits.http)
@@ -372,7 +372,7 @@ class Process:
             return
         self._turn.enter()
         self._turn.start()
-        node.ready_probes.start(self._peers)
+        node.services.ready_probes.start(self._peers)
         self._huge_pages.start()
         self._disk_watch.check()
         self._reserve_watch.start()
@@ -425,7 +425,7 @@ class Process:
         log.info("stopping")
         self._stop.set()
         self._turn.enter()
-        guard = self._node.copy_guard
+        guard = self._node.membership.copy_guard
         if guard.verdict is None:  # A copy must not say that its member leaves.
             self._node.leave()
         drain_s = self._node.config.request_timeout_ms / 1000 + 0.1
@@ -451,9 +451,9 @@ class Process:
         clean = not self._store.failed
         log_end = self._store.close() if clean else 0
         # Without the clean-stop note, the next start draws a new incarnation (V2).
-        if clean and is_flushed and not (self._node.loader.damaged or self._node.dots.retired):
+        if clean and is_flushed and not (self._node.shared.loader.damaged or self._node.shared.dots.retired):
             try:
-                self._identity.stopped(log_end, self._node.dots.incarnation, self._node.dots.next_epoch)
+                self._identity.stopped(log_end, self._node.shared.dots.incarnation, self._node.shared.dots.next_epoch)
             except OSError as error:  # the disk is full; only the clean-stop note is lost
                 log.warning("unmarked", reason=error)
         former = self._node.replaced
@@ -491,7 +491,7 @@ class Process:
         """Waits at most `timeout_s` for the commands that other nodes have forwarded, which would fail when the links close."""
         left_ms = self._node.now.now_ms
         deadline_s = self._loop.time() + timeout_s
-        while self._loop.time() < deadline_s and not self._node.forward_receiver.is_drained(left_ms):
+        while self._loop.time() < deadline_s and not self._node.routing.forward_receiver.is_drained(left_ms):
             await asyncio.sleep(0.01)
 
     async def _flush_for_stop(self) -> bool:
@@ -526,7 +526,7 @@ class Process:
 
     def _after_turn(self) -> None:
         """Sends gossip, logs conditions, resumes clients, and follows a new topology."""
-        if self._node.copy_guard.verdict is not None:
+        if self._node.membership.copy_guard.verdict is not None:
             self._stop.set()
             self._node.liveness.datagrams.clear()
         self._gossip.flush()
@@ -575,7 +575,7 @@ class Process:
             if is_bootstrapping:
                 log.info("filling")
             else:
-                log.info("filled", keys=node.bootstrap.received)
+                log.info("filled", keys=node.maintenance.bootstrap.received)
 
     def _usage(self, engine: Engines) -> Usage:
         buckets = self._store.memory.buckets.values()

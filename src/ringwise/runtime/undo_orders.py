@@ -40,7 +40,7 @@ class UndoOrders:
         self.check_idle()
         copies = MergedCopies(order, self._node.id, self._flushed.opened(order.flush))
         self._wanted_until_s = time.monotonic() + LAPSE_S
-        progress = self._node.undo.start(order, copies, partial(self._why_stop, order.flush))
+        progress = self._node.services.undo.start(order, copies, partial(self._why_stop, order.flush))
         self._last = _Begun(secrets.token_hex(8), order.flush, progress)
         return self._last.id
 

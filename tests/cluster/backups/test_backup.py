@@ -250,7 +250,7 @@ def test_paused_steps_wait_for_no_flush_and_go_on_if_the_command_has_died(tmp_pa
         assert not flushed.called
         store.is_flushing = False
         jobs.pause_steps(NAME, Mock())
-        while not (flushed.called and node.step_pause.end.called):
+        while not (flushed.called and node.steps.keys.pause.end.called):
             await asyncio.sleep(0)
         with pytest.raises(Refused, match="have not all begun"):
             jobs.resume_steps(NAME)

@@ -71,7 +71,7 @@ def test_flush_all_voids_every_bucket_in_one_document() -> None:
         assert at is not None
         put(cluster, at, b"k", b"v")
     answers: list[Failure | None] = []
-    node.flush_all(answers.append)
+    node.topology_requests.flush_all(answers.append)
     cluster.run()
     cluster.pass_time(100)
     assert answers == [None] and node.topology.epoch == epoch + 1
@@ -191,7 +191,7 @@ def test_repair_brings_rows_of_all_buckets() -> None:
     assert len(lost) == 4
     for row_key in lost:
         store.tree.apply(slot_of_row(row_key), row_key, store.records.pop(row_key)[:8], b"")
-    first.repair.begin()
+    first.maintenance.repair.begin()
     for _ in range(60):
         cluster.pass_time(100)
     assert all(store.records.get(row_key) == cluster.stores[0].records[row_key] for row_key in lost)

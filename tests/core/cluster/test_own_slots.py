@@ -222,7 +222,7 @@ def test_a_change_of_n_is_taken_back() -> None:
     assert before.settled and before.table.routes, "the member that is down gets no copies"
     with pytest.raises(ChangeRefused, match="ringwise abort"):
         buckets.change(before, "own", Settings(n=3))
-    cluster.nodes[0].abort(lambda _: None)
+    cluster.nodes[0].topology_requests.abort(lambda _: None)
     rejoin(cluster, cluster.nodes[4])
     settle(cluster)
     check(cluster, "0", 3)
@@ -237,7 +237,7 @@ def test_a_missed_write_is_repaired() -> None:
     row_key = view(cluster.nodes[0], "own").bucket.row_key(KEYS[0])
     store = cluster.stores[2]
     store.put(slot_of_row(row_key), row_key, store.records[row_key][:8], b"")
-    cluster.nodes[0].repair.begin()
+    cluster.nodes[0].maintenance.repair.begin()
     for _ in range(200):
         cluster.pass_time(50)
     check(cluster, "own", 4)
@@ -266,11 +266,11 @@ def test_a_dropped_bucket_holds_no_member_back() -> None:
     create(cluster, "own", Settings(n=5))
     put(cluster, cluster.nodes[0], b"k", b"v")
     told: list[object] = []
-    cluster.nodes[0].set_weight("n2", 0.0, told.append)
+    cluster.nodes[0].topology_requests.set_weight("n2", 0.0, told.append)
     cluster.run()
     assert isinstance(told.pop(), Refused)
     assert isinstance(changed(cluster, lambda before: buckets.drop(before, "own")), Document)
-    cluster.nodes[0].set_weight("n2", 0.0, told.append)
+    cluster.nodes[0].topology_requests.set_weight("n2", 0.0, told.append)
     settle(cluster)
     assert cluster.nodes[1].replaced is not None
 
@@ -301,7 +301,7 @@ def test_n_does_not_grow_past_owners_that_know_nothing_of_it() -> None:
     owners = list(first.topology.owners)[slots.start : slots.stop]
     both = [slot for slot, nodes in zip(slots, owners, strict=True) if {first.id, second.id} <= set(nodes)]
     answers: list[object] = []
-    first.change_buckets(lambda before: buckets.change(before, "more", Settings(n=5)), answers.append)
+    first.topology_requests.change_buckets(lambda before: buckets.change(before, "more", Settings(n=5)), answers.append)
     while not others[0].topology.document or not others[0].topology.document.table.routes:
         cluster.pass_time(10)
     for node in (first, second):

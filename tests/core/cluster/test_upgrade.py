@@ -42,8 +42,8 @@ def older_cluster(count: int = 3, its_format: int = OLDER) -> Cluster:
 
 def greet(cluster: Cluster, node: Node, its_format: int) -> set[str | None]:
     """The others hear which version the node runs. Returns their reasons to refuse it."""
-    hello = msgspec.structs.replace(node.hello(), format=its_format)
-    return {other.check_hello(hello) for other in cluster.nodes if other is not node}
+    hello = msgspec.structs.replace(node.membership.handshake.hello(), format=its_format)
+    return {other.membership.handshake.check_hello(hello) for other in cluster.nodes if other is not node}
 
 
 def answer_to(cluster: Cluster, request: Callable[[Callable[[Any], None]], None]) -> Any:
@@ -109,7 +109,9 @@ def test_t6_beside_an_old_member_nothing_is_written_and_the_document_stays_reada
     for other in cluster.nodes[:2]:
         cluster.cut(other, third)
     assert "upgrade and start n3 first" in str(write(cluster, first)[-1])
-    assert "upgrade and start n3 first" in str(answer_to(cluster, partial(first.set_weight, "n1", 2.0)))
+    assert "upgrade and start n3 first" in str(
+        answer_to(cluster, partial(first.topology_requests.set_weight, "n1", 2.0))
+    )
     assert formats(cluster) == {OLDER} and not any(store.records for store in cluster.stores)
 
     assert greet(cluster, third, FORMAT) == {None}
@@ -119,14 +121,14 @@ def test_t6_beside_an_old_member_nothing_is_written_and_the_document_stays_reada
 def test_t6_an_old_member_that_comes_back_late_blocks_no_change() -> None:
     cluster = Cluster()
     assert None not in greet(cluster, cluster.nodes[2], OLDER)
-    assert isinstance(answer_to(cluster, partial(cluster.nodes[0].set_weight, "n1", 2.0)), Document)
+    assert isinstance(answer_to(cluster, partial(cluster.nodes[0].topology_requests.set_weight, "n1", 2.0)), Document)
 
 
 def test_t6_a_member_that_is_removed_needs_no_upgrade() -> None:
     cluster = older_cluster(4)
     greet(cluster, cluster.nodes[3], OLDER)
     lost = cluster.die(3)
-    assert isinstance(answer_to(cluster, partial(cluster.nodes[0].remove, lost.name)), Document)
+    assert isinstance(answer_to(cluster, partial(cluster.nodes[0].topology_requests.remove, lost.name)), Document)
 
 
 def test_t6_a_newer_format_waits_for_a_member_that_was_not_heard() -> None:
@@ -141,17 +143,26 @@ def test_t6_an_empty_node_neither_joins_nor_founds_a_cluster_with_an_old_one(epo
     cluster = Cluster()
     first = cluster.nodes[0]
     empty = cluster.start_empty(3, msgspec.structs.replace(first.member, name="n4", peer_port=1))
-    assert "older version" in str(empty.check_hello(msgspec.structs.replace(first.hello(), format=OLDER, epoch=epoch)))
+    assert "older version" in str(
+        empty.membership.handshake.check_hello(
+            msgspec.structs.replace(first.membership.handshake.hello(), format=OLDER, epoch=epoch)
+        )
+    )
 
 
 def test_t6_a_node_that_cannot_read_the_topology_gets_no_link_and_cannot_join() -> None:
     cluster = Cluster()
     first, second, _ = cluster.nodes
-    older = msgspec.structs.replace(second.hello(), format=OLDER)
-    assert "older version" in str(first.check_hello(older))
+    older = msgspec.structs.replace(second.membership.handshake.hello(), format=OLDER)
+    assert "older version" in str(first.membership.handshake.check_hello(older))
 
     newcomer = cluster.start_empty(3, msgspec.structs.replace(second.member, name="n4", peer_port=1))
-    assert first.check_hello(msgspec.structs.replace(newcomer.hello(), format=OLDER)) is None  # so that it hears why
+    assert (
+        first.membership.handshake.check_hello(
+            msgspec.structs.replace(newcomer.membership.handshake.hello(), format=OLDER)
+        )
+        is None
+    )  # so that it hears why
     cluster.ask_to_join(newcomer, first)
     refused = newcomer.paxos.refused
     assert isinstance(refused, JoinRefused) and "upgrade and start n4 first" in refused.reason
@@ -174,7 +185,7 @@ class HelloBefore(msgspec.Struct, array_like=True, frozen=True, tag=1):
 
 
 def test_t6_an_older_version_reads_new_fields_over_and_is_read_without_them() -> None:
-    hello = Cluster().nodes[0].hello()
+    hello = Cluster().nodes[0].membership.handshake.hello()
     assert hello.format == FORMAT
     read: FrameReader[HelloBefore] = FrameReader(msgspec.msgpack.Decoder(HelloBefore).decode)
     (before,) = read.feed(encode(hello))

@@ -31,7 +31,7 @@ class Ballots(Wiretap):
     def __init__(self, count=3, datacenters=("",), **settings):
         self.messages, self.altered = [], {}
         Scene.__init__(self, count, replace(FAST, **settings), datacenters)
-        self.keys = self.node("a").updates.leaseholder._keys
+        self.keys = self.node("a").steps.updates.leaseholder._keys
         self.acceptor = self.keys.acceptor
 
     def alter(self, sender, kind, **fields):
@@ -51,7 +51,7 @@ class Ballots(Wiretap):
         leases.acquire(lease, level, not has_grants, prepare)
         self.run()
         self.queue = KeyQueue(b"k", SLOT, GROUP, node.bucket, lease, [], True, True, False)
-        return Agreement(node._shared, self.keys.rounds, self.queue, level.read_scope)
+        return Agreement(node.shared, self.keys.rounds, self.queue, level.read_scope)
 
     def promised(self, level=STRONG):
         """Returns a new agreement that may propose changes."""
@@ -70,7 +70,7 @@ class Ballots(Wiretap):
 
         self.outcome = WAITS
         self.begin(self.node("a"))
-        self.node("a")._shared.fibers.start(work)
+        self.node("a").shared.fibers.start(work)
         return self.after("tick 0")
 
     def after(self, *lines):

@@ -206,7 +206,7 @@ class History:
         for client in self.clients:
             if client.open is not None and client.node is node:
                 client.end("unknown", None)
-        self.cluster.restart(node, node.member.peer_port).dots.renew(self.rng.randbytes(4))  # V2
+        self.cluster.restart(node, node.member.peer_port).shared.dots.renew(self.rng.randbytes(4))  # V2
         self._connect_all()
 
 

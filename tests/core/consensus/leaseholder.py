@@ -47,7 +47,7 @@ class Leaseholder(Wiretap):
             built[shared.peers.me] = shared, LeasedKeys(shared, *others)
             return built[shared.peers.me][1]
 
-        with patch("ringwise.core.node.LeasedKeys", build):
+        with patch("ringwise.core.layers.steps.LeasedKeys", build):
             super().__init__(count, datacenters, **settings)
         self.leaseholder = self.node(name)
         self.shared, self.keys = built[self.leaseholder.id]

@@ -22,7 +22,7 @@ class Owner(Scene):
         super().__init__(count, replace(FAST, request_timeout_ms=TIMEOUT_MS), datacenters)
         self.command("tick", 10)
         self.a = self.node("a")
-        self.votes = self.a.step_acceptor
+        self.votes = self.a.steps.acceptor
         self.notices = []  # the receiver and the message
 
     def _receive(self, sender, receiver, way_back, message):
@@ -61,10 +61,10 @@ class Owner(Scene):
 
     def holds_up(self, name):
         """Returns whether the listing of a peer has to wait, before any message has arrived."""
-        return self.a._settling.holds_up(self.ids[name])
+        return self.a.steps.settling.holds_up(self.ids[name])
 
     def is_quiescent(self):
-        return self.a._settling.is_quiescent
+        return self.a.steps.settling.is_quiescent
 
     def begin_filling(self):
         """Plans d as a new owner. It does not begin to copy, because it is overloaded."""

@@ -146,7 +146,7 @@ def test_changes_are_pending_when_a_second_prepare_has_found_them():
 @pytest.mark.parametrize("name", "ab")
 def test_changes_that_one_owner_knows_to_be_settled_are_not_pending(name):
     scene, ballot = with_accepted_changes()
-    scene.node(name).updates.leaseholder._keys.acceptor.settle(GROUP, SLOT, EVERYWHERE, ballot)
+    scene.node(name).steps.updates.leaseholder._keys.acceptor.settle(GROUP, SLOT, EVERYWHERE, ballot)
     scene.alter("b", StepVote, ballot=ballot, changes=CHANGES if name == "a" else b"")
     assert scene.prepare(scene.agreement()).pending == b""
 

@@ -34,7 +34,7 @@ def amid_sets(line, turning_point, before_each_hop=None):
         if replies:
             break
     scene.run()
-    assert not waiting and not any(node.lock_manager.entries for node in scene.nodes)
+    assert not waiting and not any(node.across_groups.lock_manager.entries for node in scene.nodes)
     return replies[0]
 
 
@@ -69,8 +69,8 @@ def test_the_sets_do_not_wait_while_a_backup_pauses_the_transaction():
     locks = []
 
     def back_up(scene):
-        pause = scene.node("b").step_pause
-        locks.append(len(scene.node("a").lock_manager.entries))
+        pause = scene.node("b").steps.keys.pause
+        locks.append(len(scene.node("a").across_groups.lock_manager.entries))
         if len(locks) == 1:
             pause.begin(lambda: None)
         elif len(locks) == 80:

@@ -22,7 +22,7 @@ def test_a_node_proposes_nothing_before_it_has_loaded_its_votes(kind):
 def test_a_backup_waits_for_a_proposed_step_until_it_has_ended(kind, end):
     scene, idle = Wiretap(), []
     assert not scene.play("stall a>b AcceptStep", f"a> {STEPS[kind][0]}")
-    scene.node("a").step_pause.begin(lambda: idle.append(True))
+    scene.node("a").steps.keys.pause.begin(lambda: idle.append(True))
     assert not idle
     scene.play(end)
     assert idle
@@ -59,9 +59,9 @@ def test_a_pending_change_of_a_cache_is_finished_if_nothing_was_evicted():
 @pytest.mark.parametrize("kind", STEPS)
 def test_no_step_is_proposed_during_a_backup(kind):
     scene, (line, reply) = Wiretap(), STEPS[kind]
-    scene.node("a").step_pause.begin(lambda: None)
+    scene.node("a").steps.keys.pause.begin(lambda: None)
     assert not scene.play(f"a> {line}", "show {k}a")
-    scene.node("a").step_pause.end()
+    scene.node("a").steps.keys.pause.end()
     assert scene.play("tick 200") == [f"a< {reply}"]
 
 

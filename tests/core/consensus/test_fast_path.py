@@ -46,7 +46,7 @@ def start(scene, *steps):
     node, replies = scene.node("a"), Replies()
     scene.begin(node)
     for index, step in enumerate(steps):
-        node.updates.run(b"k", step, STRONG, replies, index)
+        node.steps.updates.run(b"k", step, STRONG, replies, index)
     scene.run()
     return replies.outcomes
 
@@ -130,7 +130,7 @@ def test_a_step_does_not_get_the_receipt_of_one_that_was_refused_before_the_gran
     scene = Ballots()
     scene.play("hold b>a")
     replies = start(scene, with_receipt(b"1"), with_receipt(b"2") if has_receipt else Append("append"))
-    queue = scene.node("a").updates.leaseholder.by_name[GROUP]
+    queue = scene.node("a").steps.updates.leaseholder.by_name[GROUP]
     queue.drop(queue.waiting[:1])
     assert scene.play("deliver", "b> GET k") == ["b< x"] and [*replies] == [1]
     records = scene.node("b").store.records
@@ -144,7 +144,7 @@ def test_the_dot_of_a_receipt_with_an_unknown_outcome_is_not_issued_again():
     receipt = decode_chunk(scene.acceptor.votes_on(GROUP).changes).records[1]
     scene.play("cut a", "tick 1500")
     assert replies[0][0] == "failed"
-    again = scene.node("a")._shared.dots.write(receipt, versions.Write(b"another"), 1)
+    again = scene.node("a").shared.dots.write(receipt, versions.Write(b"another"), 1)
     assert versions.newest(again).actor != versions.newest(receipt).actor
 
 

@@ -43,7 +43,7 @@ def test_a_new_node_does_not_vote_for_a_first_state_that_it_has_only_copied():
     new.store.sync_mode = "off"
     new.keep_records(True)  # so it hands no late write over for a while
     cluster.ask_to_join(new, a)
-    cluster.until(lambda: new.bootstrap.share == 1)
+    cluster.until(lambda: new.maintenance.bootstrap.share == 1)
     for _ in range(10):
         cluster.pass_time(100)
     new.keep_records(False)
@@ -57,7 +57,7 @@ def test_an_owner_does_not_take_such_a_state_for_its_damaged_record():
     a, b, c = cluster.owners
     row_key = c.bucket.row_key(KEY)
     c.store.damaged.add(row_key)
-    c.loader.load(SLOT, row_key, lambda: None, lambda _: None)
+    c.shared.loader.load(SLOT, row_key, lambda: None, lambda _: None)
     c.store.loaded()
     cluster.until(lambda: not c.store.damaged)
     cluster.split(b)
@@ -77,7 +77,7 @@ def test_v8_the_value_from_before_a_first_deletion_does_not_come_back_while_the_
     deletions.until(cluster, lambda: not all(register.decode(each).state for each in deletions.held(cluster)))
     first.keep_records(True)  # so it is the one owner that has not dropped the state
     other = next(node for node in cluster.nodes if node is not first)
-    other.linearizable.settle(deletions.ROW, heard)  # as a repair does
+    other.replication.linearizable.settle(deletions.ROW, heard)  # as a repair does
     deletions.until(cluster, lambda: len(heard.outcomes) == 3)
     first.keep_records(False)
     deletions.idle(cluster, 20)

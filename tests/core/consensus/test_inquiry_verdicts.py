@@ -48,7 +48,7 @@ class Asking(Scene):
     def __init__(self):
         super().__init__(3, FAST)
         self.a = self.node("a")
-        self.dots = self.a._shared.dots
+        self.dots = self.a.shared.dots
         self.old = self.dots.put(b"", b"old", 1)
         self.new = self.dots.put(self.old, b"new", 2)
         self.agreed, self.run_again = None, []
@@ -58,7 +58,7 @@ class Asking(Scene):
         lease = SimpleNamespace(level=QUORUM, is_exact=is_exact)
         queue = SimpleNamespace(bucket=self.a.bucket, slot=SLOT, row_key=ROW_KEY, lease=lease)
         steps = [Waiting(b"k", STEP, QUORUM, client, 0, self.now_ms, None, decides, QUORUM, outcome)]
-        Inquiry(self.a._shared, self._run_step, self.keys, queue, ending, steps, UNKNOWN).begin()
+        Inquiry(self.a.shared, self._run_step, self.keys, queue, ending, steps, UNKNOWN).begin()
         return client
 
     def _run_step(self, _key, step, _level, sink, index, bucket):

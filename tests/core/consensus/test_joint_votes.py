@@ -30,7 +30,7 @@ def test_the_rows_do_not_grow_with_the_groups_and_are_removed():
     assert [rows(scene.node(name)) for name in "ab"] == [3, 3]  # The others are the decision and the ceiling.
     scene.command("tick", FAST.request_timeout_ms)
     for node in map(scene.node, "ab"):
-        assert rows(node) == 1 and not (node.step_acceptor.joint.all or node.step_acceptor.joint.settled)
+        assert rows(node) == 1 and not (node.steps.acceptor.joint.all or node.steps.acceptor.joint.settled)
 
 
 @pytest.mark.parametrize("is_logged", [True, False])
@@ -59,15 +59,15 @@ def four_groups(bucket):
 def test_old_changes_do_not_stay_in_a_new_row():
     scene = Scene(3, FAST)
     scene.command("a>", "APPEND k x")
-    node, acceptor = scene.node("a"), scene.node("a").step_acceptor
+    node, acceptor = scene.node("a"), scene.node("a").steps.acceptor
     lease, group = (
         TransactionLease(scene.ids["b"], acceptor.new_ballot(), 1, EVERYWHERE, False, 0.0),
         four_groups(node.bucket)[0],
     )
-    node.voter.accept(lease, [group])
+    node.across_groups.voter.accept(lease, [group])
     scene.command("tick", 20)
     assert acceptor.votes_on(group.name).changes
-    node.voter.let_go(lease, UnlockGroups(lease.ballot, [group.name], True, False))
+    node.across_groups.voter.let_go(lease, UnlockGroups(lease.ballot, [group.name], True, False))
     assert group.name not in acceptor.logged_ms
 
 
@@ -75,7 +75,7 @@ def history(seed, keeps_joint):
     """Yields all that an owner tells about four groups, while transactions and other steps use them."""
     scene, rng = Scene(3, FAST), Random(seed)
     node, leaseholder, leases = scene.node("a"), scene.ids["b"], []
-    acceptor, voter, epoch = node.step_acceptor, node.voter, node.topology.epoch
+    acceptor, voter, epoch = node.steps.acceptor, node.across_groups.voter, node.topology.epoch
     scene.command("a>", "APPEND k x")
     groups = four_groups(node.bucket)
     unused = [acceptor.new_ballot() for _ in range(100)]
@@ -112,7 +112,7 @@ def history(seed, keeps_joint):
             yield (
                 acceptor.is_open(each.name),
                 acceptor.settled(each.name, EVERYWHERE),
-                each.name in node._shared.guarded,
+                each.name in node.shared.guarded,
             )
         yield {*acceptor.pending_slots()}, voter.unfit(groups, unused[0])
 

@@ -23,7 +23,10 @@ class Scene(Racing):
     def until_agreed(self, nodes=None):
         nodes = nodes or self.owners
         self.until(
-            lambda: len({self.at(node)[:8] for node in nodes}) == 1 and not any(node.late_writes.keys for node in nodes)
+            lambda: (
+                len({self.at(node)[:8] for node in nodes}) == 1
+                and not any(node.shared.late_writes.keys for node in nodes)
+            )
         )
         record = self.at(nodes[0])
         assert has_linearizable_flag(record)
@@ -102,7 +105,7 @@ def test_a_damaged_record_is_fetched_again():
     node.store.damaged.add(node.bucket.row_key(b"k"))
     clients = scene.start([says("HINCRBY k lock 1")], [node])
     scene.until(lambda: node.store.loaded() or not scene.busy)
-    assert scene.finish(clients)[0].reply == 2 and node.loader.damaged == 1
+    assert scene.finish(clients)[0].reply == 2 and node.shared.loader.damaged == 1
 
 
 def test_it_expires():

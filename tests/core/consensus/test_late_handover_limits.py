@@ -21,11 +21,11 @@ def keep_late_write(scene, row_key):
     scene.command("tick", 20)
     writer = scene.node("c")
     scene.begin(writer)
-    scene.node("a").late_writes.keep(row_key, writer._shared.dots.put(b"", b"late", writer.clock.issue()))
+    scene.node("a").shared.late_writes.keep(row_key, writer.shared.dots.put(b"", b"late", writer.clock.issue()))
 
 
 def note_eviction(node, row_key):
-    node._shared.eviction_marks.note_eviction(row_key, node.clock.last + stamp_at(1_000))
+    node.shared.eviction_marks.note_eviction(row_key, node.clock.last + stamp_at(1_000))
 
 
 @pytest.mark.parametrize(("before", "value"), [("written", "late"), ("evicted", "nil"), ("nothing", "late")])
@@ -37,7 +37,7 @@ def test_a_late_write_of_a_cache_is_merged_unless_its_key_may_be_evicted(scene, 
     if before != "nothing":
         note_eviction(scene.node("a"), row_key)
     keep_late_write(scene, row_key)
-    scene.until(lambda: not scene.node("a").late_writes.keys)
+    scene.until(lambda: not scene.node("a").shared.late_writes.keys)
     assert scene.command("b>", "SELECT 1; RW.AT linearizable GET k") == [f"b< {value}"]
 
 
@@ -49,40 +49,40 @@ def test_a_late_change_of_a_large_set_does_not_bring_back_an_evicted_key(scene):
     delta = scene.node("c").store.records[LIVE.row_key(b"k")].revisions.last.delta
     node = scene.node("a")
     note_eviction(node, row_key := node.buckets.get(1).row_key(b"k"))
-    node.late_writes.keep(row_key, delta)
+    node.shared.late_writes.keep(row_key, delta)
     scene.command("trace", "AcquireLease", "PrepareStep", "AcceptStep")
-    assert scene.command("tick", 20) == [] and not node.late_writes.keys
+    assert scene.command("tick", 20) == [] and not node.shared.late_writes.keys
 
 
 def test_an_undo_keeps_a_late_write_whose_bucket_is_flushed_between_the_read_and_the_merge(scene):
     node, readers = scene.node("a"), []
-    node.linearizable.read = lambda _key, sink, *_, **__: readers.append(sink)
+    node.replication.linearizable.read = lambda _key, sink, *_, **__: readers.append(sink)
     keep_late_write(scene, LIVE.row_key(b"k"))
     scene.until(lambda: readers)
     node.store.held = {LIVE.prefix}
     assert scene.command("b>", "FLUSHDB") == ["b< OK"]
     readers[0].found(0, b"")
     scene.command("tick", 20)
-    assert node.late_writes.keys
+    assert node.shared.late_writes.keys
 
 
 def test_a_write_that_waits_for_another_try_does_not_hold_up_a_new_one(scene, monkeypatch):
     monkeypatch.setattr(late_handover, "UNDER_WAY_MAX", 1)
     node = scene.node("a")
     keep_late_write(scene, LIVE.row_key(b"unreadable"))
-    (unreadable,) = node.late_writes.keys
+    (unreadable,) = node.shared.late_writes.keys
     node.store.damaged.add(HINTS.row_key(unreadable))
     node.store.load = lambda *_: False
     keep_late_write(scene, LIVE.row_key(b"k"))
     scene.command("tick", 20)
-    assert node.late_writes.keys == {unreadable}
+    assert node.shared.late_writes.keys == {unreadable}
 
 
 def test_a_late_write_whose_row_is_lost_is_forgotten_without_a_majority(scene):
     node = scene.node("a")
     scene.command("cut", "a")
     keep_late_write(scene, LIVE.row_key(b"k"))
-    (row,) = map(HINTS.row_key, node.late_writes.keys)
+    (row,) = map(HINTS.row_key, node.shared.late_writes.keys)
     node.store.find = lambda slot, row_key, *_, find=node.store.find: b"" if row_key == row else find(slot, row_key)
     scene.command("tick", 10)
-    assert not node.late_writes.keys
+    assert not node.shared.late_writes.keys

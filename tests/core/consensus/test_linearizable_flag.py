@@ -62,7 +62,7 @@ def test_only_a_change_under_a_condition_or_at_the_level_leaves_a_mark(lines, re
 def test_the_mark_shows_in_every_form_of_record(line):
     cluster = Racing(3)
     for _ in range(20):  # more actors than a short array of msgpack has
-        cluster.owners[0].dots.renew(cluster.owners[0].rng.randbytes(4))
+        cluster.owners[0].shared.dots.renew(cluster.owners[0].rng.randbytes(4))
         cluster.client(cluster.owners[0])(line.replace("k a", f"k {_}"))
         assert marked(cluster, b"k") == ["k"] * (_ > 1)
         if _ == 1:

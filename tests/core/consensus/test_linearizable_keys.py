@@ -150,7 +150,7 @@ def test_a_write_survives_the_collection_of_a_deleted_linearizable_key(rounds: i
         for node in cluster.nodes:
             node.clock.last = stamp  # they are quiescent
         for node in owners:
-            node.tombstones._local.drop([(row_key, digest, None)], stamp, lambda: None)
+            node.maintenance.tombstones._local.drop([(row_key, digest, None)], stamp, lambda: None)
             cluster.step(node)
     second.put(b"k", b"new", QUORUM, heard, 2)
     for _ in range(200):

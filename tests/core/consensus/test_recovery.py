@@ -78,7 +78,9 @@ def test_an_open_step_is_finished_after_a_timeout():
 KEEPERS = {
     "a failed log": lambda owner, is_on: setattr(owner.a.store, "failed", is_on),
     "a lost document": lambda owner, is_on: setattr(owner.votes, "voted_epoch", owner.a.topology.epoch + is_on),
-    "a backup": lambda owner, is_on: owner.a.step_pause.begin(lambda: None) if is_on else owner.a.step_pause.end(),
+    "a backup": lambda owner, is_on: (
+        owner.a.steps.keys.pause.begin(lambda: None) if is_on else owner.a.steps.keys.pause.end()
+    ),
     "a read-only check": lambda owner, is_on: setattr(owner.votes, "being_checked", {NAME} if is_on else set()),
     "a transaction": lambda owner, is_on: setattr(owner.votes, "checks", {1: owner.now_ms} if is_on else {}),
 }
@@ -220,7 +222,7 @@ def test_votes_that_are_not_loaded_hold_up_quiescence_and_a_new_owner():
 @pytest.mark.parametrize("kind", ["a lease", "a joint vote", "pending changes"])
 def test_a_step_from_before_a_move_holds_up_each_listing(kind):
     owner = Owner(4)
-    owner.a.step_pause.begin(lambda: None)  # So the step is not finished.
+    owner.a.steps.keys.pause.begin(lambda: None)  # So the step is not finished.
     if kind == "a lease":
         owner.lease()
     elif kind == "a joint vote":
@@ -237,7 +239,7 @@ def test_a_new_owner_gets_the_ballots_of_its_slots_before_it_may_copy(monkeypatc
     monkeypatch.setattr(recovery, "CHECKED_MAX", 2)
     owner = Owner(4)
     owner.begin_filling()
-    owner.a.step_pause.begin(lambda: None)  # So nothing is finished or forgotten.
+    owner.a.steps.keys.pause.begin(lambda: None)  # So nothing is finished or forgotten.
     other_slot = next(slot for slot in range(16384) if slot != SLOT and owner.a.topology.stores(owner.a.id, slot))
     owner.settle(LIVE.row_key(b"elsewhere"), other_slot)
     settled = [

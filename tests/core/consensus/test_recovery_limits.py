@@ -20,7 +20,7 @@ def accept(owner, name=NAME):
 
 
 def stop_finishing(owner):
-    owner.a.step_pause.begin(lambda: None)
+    owner.a.steps.keys.pause.begin(lambda: None)
 
 
 def test_a_group_that_is_forgotten_does_not_take_its_next_step_along():
@@ -90,7 +90,7 @@ def test_a_step_is_forgotten_when_the_owners_of_the_latest_move_have_heard_of_it
 def test_a_node_that_still_copies_a_slot_leaves_its_open_steps_to_the_others():
     owner = Owner(4)
     owner.begin_filling()
-    votes = owner.node("d").step_acceptor
+    votes = owner.node("d").steps.acceptor
     votes.promise(NAME, SLOT, votes.new_ballot(), [NAME], False, EVERYWHERE)
     owner.command("trace", "AcquireLease", "PrepareStep")
     assert owner.command("tick", 130) == [] and votes.is_open(NAME)

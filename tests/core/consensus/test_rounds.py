@@ -15,7 +15,7 @@ def test_a_round_that_begins_after_a_flush_of_its_bucket_does_not_wait_for_its_d
     node = scene.node("a")
     if is_flushed:
         assert scene.command("a>", "FLUSHDB") == ["a< OK"]
-    rounds = node.updates.leaseholder._keys.rounds
+    rounds = node.steps.updates.leaseholder._keys.rounds
     Round(rounds, LIVE.row_key(b"k"), [SLOT], node.topology.epoch, STRONG, ended.append)
     scene.command("tick", "100")
     assert [each.has_moved for each in ended] == [True] * is_flushed

@@ -38,7 +38,7 @@ def test_only_the_change_is_proposed_if_the_revisions_do_not_reach_back(scene, m
     scene.command("drop", "a>*", "AcceptStep")
     scene.send("a", "LPOP k")
     scene.command("a>", "LSET k 5 y")
-    (votes,) = scene.node("a").step_acceptor.pending.values()
+    (votes,) = scene.node("a").steps.acceptor.pending.values()
     (change,) = decode_chunk(votes.changes).records
     assert deltas.is_delta(change) and len(change) < 1000
 
@@ -63,18 +63,18 @@ def test_a_set_that_a_linearizable_step_has_not_seen_is_kept_as_a_late_write(sce
     scene.command("c>", "RW.AT one SET {k}a late")
     scene.send("a", "RW.AT linearizable MSET {k}a 1 {k}b 1")
     leaseholder, row_key = scene.node("a"), LIVE.row_key(b"{k}a")
-    while not leaseholder.step_acceptor.pending:
+    while not leaseholder.steps.acceptor.pending:
         scene.hop()
     leaseholder.store.records[row_key] = scene.node("c").store.records[row_key]
     scene.run()
-    assert scene.output == ["a< OK"] and len(leaseholder.late_writes.keys) == 1
+    assert scene.output == ["a< OK"] and len(leaseholder.shared.late_writes.keys) == 1
 
 
 @pytest.mark.found_a_bug  # seed 1453005
 @pytest.mark.parametrize("is_vote_lost", [False, True])
 def test_a_step_that_was_seen_before_a_flush_does_not_run_again_after_it(scene, is_vote_lost):
     scene.send("a", "MULTI; INCR {k}a; INCR {k}b; EXEC")
-    while not scene.node("b").step_acceptor.pending:
+    while not scene.node("b").steps.acceptor.pending:
         scene.hop()
     scene.command(*(("drop", "b>a", "StepVote") if is_vote_lost else ("hold", "b>a")))
     assert scene.command("b>", "RW.AT one GET {k}a") == ["b< 1"]

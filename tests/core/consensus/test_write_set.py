@@ -205,7 +205,7 @@ def test_a_pending_change_of_a_key_that_has_become_linearizable_is_kept_as_a_lat
     change = after_set(scene, scene.record())
     turn_into_registers(scene.owners, b"k", ballot_at(scene.leaseholder))
     assert finish(scene, gathered(scene, pending={b"k": change}).store_chosen, b"") == ["done"]
-    assert len(scene.leaseholder.late_writes.keys) == 1
+    assert len(scene.leaseholder.shared.late_writes.keys) == 1
 
 
 def test_a_finished_change_does_not_bring_back_a_string_that_lost_an_earlier_race(scene):

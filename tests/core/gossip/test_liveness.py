@@ -147,12 +147,12 @@ def test_a_shell_that_takes_no_datagrams_costs_no_memory_without_bound(monkeypat
 def test_a_member_is_where_it_says_itself_that_it_is() -> None:
     cluster = Cluster(config=LOCAL)
     a, _, c = cluster.nodes
-    assert a.addresses()[c.id] == ("127.0.0.1", c.member.peer_port), "by the document"
+    assert a.liveness.addresses()[c.id] == ("127.0.0.1", c.member.peer_port), "by the document"
     before = a.liveness.moves
     mover = cluster.restart(c, peer_port=5_555)
     cluster.connect(mover, a)  # only it knows where the others are
     wait(cluster, 2_000)
-    assert a.addresses()[c.id] == ("127.0.0.1", 5_555) and a.liveness.moves > before
+    assert a.liveness.addresses()[c.id] == ("127.0.0.1", 5_555) and a.liveness.moves > before
     assert mover.topology.members[c.id].peer_port == c.member.peer_port, "nothing was decided"
 
 
@@ -162,4 +162,4 @@ def test_a_new_address_in_the_topology_counts_before_gossip_has_run_again() -> N
     a, _, c = cluster.nodes
     a.liveness.receive(b"", cluster.now_ms)  # Gossip takes the members over, and hears nothing of them.
     assert a.topology.install(join(a.topology.document, replace(c.member, peer_port=5_555)))
-    assert a.addresses()[c.id] == ("127.0.0.1", 5_555)
+    assert a.liveness.addresses()[c.id] == ("127.0.0.1", 5_555)

@@ -18,7 +18,7 @@ from ringwise.core.gossip.readiness import SETTLED
 def start(machine, stopped=()):
     """As the runtime does."""
     machine.start()
-    machine.node.ready_probes.start(SimpleNamespace(stopped=lambda: set(stopped)))
+    machine.node.services.ready_probes.start(SimpleNamespace(stopped=lambda: set(stopped)))
 
 
 @pytest.fixture
@@ -27,13 +27,13 @@ def world(request):
         world = World(**getattr(request, "param", {"nodes": 5}))
         for machine in world.machines:
             start(machine)
-        world.until(lambda: all(node.readiness.why_not() is None for node in world.cluster.nodes))
+        world.until(lambda: all(node.services.readiness.why_not() is None for node in world.cluster.nodes))
         world.run(1_000)
         yield world
 
 
 def ready(machines, *stage):
-    return [machine.node.readiness.why_not(*stage) is None for machine in machines]
+    return [machine.node.services.readiness.why_not(*stage) is None for machine in machines]
 
 
 def stays(world, holds, duration_ms):
@@ -73,9 +73,9 @@ def test_the_survivors_stay_ready_and_say_that_slots_lack_a_majority(world, lost
     stays(world, lambda: any(ready(survivors)), 500)
     stays(world, lambda: all(ready(survivors)), 3_000)
     for machine in survivors:
-        assert "no majority of the owners of" in machine.node.readiness.why_no_quorum()
+        assert "no majority of the owners of" in machine.node.services.readiness.why_no_quorum()
         named = []
-        machine.node.sentinel.ask(named.append)
+        machine.node.services.sentinel.ask(named.append)
         world.until(lambda named=named: named)
         assert named[0].name in {each.name for each in survivors}
 
@@ -86,7 +86,7 @@ def test_a_rollout_waits_for_all_processes_of_a_machine(world):
     for each in (first, second):
         each.crash(False)
     start(first)
-    readiness = first.node.readiness
+    readiness = first.node.services.readiness
     readiness._config = NodeConfig(shares_ports=True)
     world.until(lambda: readiness.why_no_quorum() is None)
     world.run(1_000)
@@ -102,7 +102,7 @@ def wait_until(cluster, holds):
         cluster.pass_time(50)
         for store in cluster.stores:
             store.sync()
-    raise AssertionError([node.readiness.why_not(SETTLED) for node in cluster.nodes])
+    raise AssertionError([node.services.readiness.why_not(SETTLED) for node in cluster.nodes])
 
 
 def refill_slowly(cluster, old):
@@ -111,9 +111,9 @@ def refill_slowly(cluster, old):
     lose(cluster, cluster.nodes[0], old.name)
     new = cluster.start_empty(len(cluster.nodes), old.member)
     new.store.flush_taken = lambda: False
-    new.ready_probes.start(SimpleNamespace(stopped=set))
+    new.services.ready_probes.start(SimpleNamespace(stopped=set))
     cluster.ask_to_join(new, cluster.nodes[0])
-    wait_until(cluster, lambda: new.readiness.why_no_quorum() is None)
+    wait_until(cluster, lambda: new.services.readiness.why_no_quorum() is None)
     return new
 
 
@@ -126,13 +126,13 @@ def test_a_rollout_waits_until_a_node_with_an_empty_disk_has_its_data(are_others
     for other in () if are_others_up else others:
         cluster.cut(new, other)
     cluster.pass_time(500)
-    assert new.readiness.why_not(SETTLED) == "n3 is still copying its data from other owners"
-    assert [other.readiness.why_not(SETTLED) for other in others] == [None, None]
+    assert new.services.readiness.why_not(SETTLED) == "n3 is still copying its data from other owners"
+    assert [other.services.readiness.why_not(SETTLED) for other in others] == [None, None]
     for other in () if are_others_up else others:
         cluster.connect(new, other)
         cluster.connect(other, new)
     del new.store.flush_taken
-    wait_until(cluster, lambda: new.readiness.why_not(SETTLED) is None)
+    wait_until(cluster, lambda: new.services.readiness.why_not(SETTLED) is None)
     assert not new.topology.bootstrapping
 
 
@@ -142,19 +142,19 @@ def test_a_rollout_waits_for_the_data_of_all_processes_of_a_machine(monkeypatch)
     elsewhere, _, beside, old = cluster.nodes
     new = refill_slowly(cluster, old)
     for node in (elsewhere, beside):
-        node.ready_probes.start(SimpleNamespace(stopped=set))
-    wait_until(cluster, lambda: elsewhere.readiness.why_not(SETTLED) is None)
-    assert "n4 is still copying" in beside.readiness.why_not(SETTLED)
+        node.services.ready_probes.start(SimpleNamespace(stopped=set))
+    wait_until(cluster, lambda: elsewhere.services.readiness.why_not(SETTLED) is None)
+    assert "n4 is still copying" in beside.services.readiness.why_not(SETTLED)
     del new.store.flush_taken
-    wait_until(cluster, lambda: beside.readiness.why_not(SETTLED) is None)
+    wait_until(cluster, lambda: beside.services.readiness.why_not(SETTLED) is None)
 
 
 def test_a_rollout_does_not_wait_for_the_slots_of_a_new_member():
     cluster = Cluster(3, FAST)
     new = add(cluster)
     new.store.flush_taken = lambda: False
-    new.ready_probes.start(SimpleNamespace(stopped=set))
-    wait_until(cluster, lambda: new.bootstrap.active and new.readiness.why_not(SETTLED) is None)
+    new.services.ready_probes.start(SimpleNamespace(stopped=set))
+    wait_until(cluster, lambda: new.maintenance.bootstrap.active and new.services.readiness.why_not(SETTLED) is None)
 
 
 def test_a_node_that_reaches_fewer_members_than_another_is_not_ready(world):
@@ -169,7 +169,7 @@ def test_a_node_that_is_alone_is_ready_only_if_it_knows_that_the_others_have_sto
     first, *others = world.machines
     split(world, [first], others)
     world.run(500)
-    assert "cut off" in first.node.readiness.why_not()
+    assert "cut off" in first.node.services.readiness.why_not()
     start(first, stopped=[each.node.id for each in others])
     world.until(lambda: ready([first]) == [True])
 
@@ -181,7 +181,7 @@ def test_a_fault_counts_only_while_another_node_lacks_it(world):
     stays(world, lambda: ready(world.machines) == [False] * 4 + [True], 500)
     fail_disk(last)
     world.until(lambda: all(ready(world.machines)), 1_000)
-    assert "its disk has failed" in last.node.readiness.why_no_quorum()
+    assert "its disk has failed" in last.node.services.readiness.why_no_quorum()
 
 
 @pytest.mark.parametrize("direction", [1, -1])
@@ -217,7 +217,7 @@ def test_a_node_compares_itself_with_its_own_data_centre(world):
     split(world, [first], neighbours)
     world.until(lambda: ready([first]) == [False])
     world.run(500)
-    assert "cut off" in first.node.readiness.why_not()
+    assert "cut off" in first.node.services.readiness.why_not()
     for machine in neighbours:
         machine.crash(False)
     world.until(lambda: ready([first]) == [True])
@@ -226,7 +226,7 @@ def test_a_node_compares_itself_with_its_own_data_centre(world):
 def test_a_healthy_cluster_sends_no_probes(world):
     sent = []
     for node in world.cluster.nodes:
-        node.ready_probes.receive = lambda _, probe: sent.append(probe)
+        node.services.ready_probes.receive = lambda _, probe: sent.append(probe)
     world.run(1_000)
     assert not sent
 
@@ -235,27 +235,27 @@ def test_a_healthy_cluster_sends_no_probes(world):
 def test_nobody_is_probed_until_all_expected_members_have_joined(expected, reports):
     cluster = Cluster(3, NodeConfig(members_expected=expected), formed=False)
     node = cluster.nodes[0]
-    node.ready_probes.start(SimpleNamespace(stopped=set))
+    node.services.ready_probes.start(SimpleNamespace(stopped=set))
     cluster.pass_time(100)
-    assert len(node.readiness.reports) == reports
+    assert len(node.services.readiness.reports) == reports
 
 
 def test_a_node_keeps_of_a_report_only_what_it_does_not_reach_itself():
     cluster = Cluster(5)
     node, unreached, *_ = cluster.nodes
     cluster.cut(node, unreached)
-    node.ready_probes.start(SimpleNamespace(stopped=set))
+    node.services.ready_probes.start(SimpleNamespace(stopped=set))
     cluster.pass_time(100)
-    assert [each.reaches for _, each in node.readiness.reports.values()] == [[node.id, unreached.id]] * 3
-    assert "does not reach n2 yet" in node.readiness.why_not()
+    assert [each.reaches for _, each in node.services.readiness.reports.values()] == [[node.id, unreached.id]] * 3
+    assert "does not reach n2 yet" in node.services.readiness.why_not()
 
 
 def test_members_that_come_and_go_cause_no_flood_of_probes_in_a_large_cluster(monkeypatch):
     monkeypatch.setattr("ringwise.core.gossip.ready_probes.PEERS_PER_INTERVAL", 1)
     cluster, probes = Cluster(6), []
     node, flapping, silent, *_ = cluster.nodes
-    silent.ready_probes.receive = lambda _, probe: probes.append(probe)
-    node.ready_probes.start(SimpleNamespace(stopped=set))
+    silent.services.ready_probes.receive = lambda _, probe: probes.append(probe)
+    node.services.ready_probes.start(SimpleNamespace(stopped=set))
     for step in range(20):
         node.peers.set_dead([flapping.id] if step % 2 else [])
         cluster.pass_time(100)

@@ -43,7 +43,7 @@ def test_a_fallback_node_keeps_the_write_and_hands_it_over() -> None:
     cluster.run()
     assert heard.outcomes[0][0] == "stored", "a and a stand-in are two"
     assert held(cluster, d) == held(cluster, a) and d.hints.waiting_for() in ({b.id: 1}, {c.id: 1})
-    assert a.fallbacks.writes == 1
+    assert a.replication.fallbacks.writes == 1
     rejoin(cluster, b)
     rejoin(cluster, c)
     settle(cluster)
@@ -62,7 +62,7 @@ def test_a_fallback_node_is_read_if_owners_are_missing() -> None:
         node.get(b"k", QUORUM, heard, 10 + i)
     cluster.run()
     assert [value(heard, 10 + i) for i in range(3)] == [b"v"] * 3
-    assert a.fallbacks.reads == 1
+    assert a.replication.fallbacks.reads == 1
     assert heard.sloppy == {0, 10, 11, 12}
 
 
@@ -235,7 +235,7 @@ def test_a_node_that_is_no_member_has_no_fallback_node() -> None:
     (a, *_), (d,) = parts(cluster)
     chunk = encode_chunk([slot_of(b"k")], [ROW], [b""], [b"r" * 30])
     d.receive(cluster.back[a.id, d.id], messages.Write(9, d.topology.epoch, 0, chunk, b"\xff" * 6))
-    assert d.replica.replies[0][1].refused == [(0, refusals.STALE)] and not held(cluster, d)
+    assert d.replication.replica.replies[0][1].refused == [(0, refusals.STALE)] and not held(cluster, d)
 
 
 def test_a_copy_that_an_open_batch_has_written_again_is_not_dropped() -> None:

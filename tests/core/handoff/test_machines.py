@@ -46,7 +46,7 @@ def test_a_machine_that_is_cut_off_is_no_quorum(machines):
     assert cluster.client(a)("RW.AT one SET {k}s v") == "OK"
     assert cluster.client(b)("RPOP k") == "job"
     assert all(cluster.client(node)("SET {k}s w") == "OK" for node in beside(cluster, b))
-    assert not any(node.fallbacks.writes for node in cluster.nodes)
+    assert not any(node.replication.fallbacks.writes for node in cluster.nodes)
 
 
 def test_another_process_takes_the_place_of_an_owner_that_restarts(machines):

@@ -30,7 +30,7 @@ def ask_and_wait(node, peer, patience_ms=inf, **options):
         job.wait_until(lambda: not question.is_open, node.now.now_ms + patience_ms)
         ended.append(question.reply)
 
-    node.jobs.start(work)
+    node.shared.jobs.start(work)
     node.end_turn()
     return questions[0], ended
 
@@ -62,9 +62,9 @@ def test_a_tombstone_stays_while_any_job_waits_with_the_old_record(is_planned):
         return inf
 
     if is_planned:
-        planned = node.jobs.plan(plan)
+        planned = node.shared.jobs.plan(plan)
     else:
-        node.jobs.start(write_back)
+        node.shared.jobs.start(write_back)
     idle(cluster)
     go_on[0]()
     cluster.run()
@@ -75,8 +75,8 @@ def test_a_tombstone_stays_while_any_job_waits_with_the_old_record(is_planned):
 def test_a_job_without_records_does_not_hold_up_the_collection():
     cluster = cluster_of()
     for node in cluster.nodes:
-        node.jobs.start(lambda job: job.sleep(inf), holds_records=never)
-        node.jobs.plan(lambda: inf)
+        node.shared.jobs.start(lambda job: job.sleep(inf), holds_records=never)
+        node.shared.jobs.plan(lambda: inf)
     set_and_delete(cluster)
     until(cluster, lambda: gone(cluster))
     assert all(len(node.fibers.waiting) == 1 for node in cluster.nodes)
@@ -92,13 +92,13 @@ def test_short_jobs_wake_at_their_own_times_and_leave_nothing():
 
     began_ms = cluster.now_ms
     for delay_ms in (30, 10, 20):
-        node.jobs.start(partial(sleep, delay_ms))
-    assert not node.jobs.is_quiescent
+        node.shared.jobs.start(partial(sleep, delay_ms))
+    assert not node.shared.jobs.is_quiescent
     for _ in range(8):
         node.timers.wake_all()
         cluster.pass_time(5)
     assert woken == [(10, 10), (20, 20), (30, 30)]
-    assert node.jobs.is_quiescent and not node.fibers.waiting
+    assert node.shared.jobs.is_quiescent and not node.fibers.waiting
 
 
 def test_a_job_that_pauses_takes_one_step_in_each_run_of_the_timers():
@@ -109,7 +109,7 @@ def test_a_job_that_pauses_takes_one_step_in_each_run_of_the_timers():
             job.pause()
             steps.append(cluster.now_ms)
 
-    cluster.nodes[0].jobs.start(work)
+    cluster.nodes[0].shared.jobs.start(work)
     for _ in range(3):
         cluster.nodes[0].timers.wake_all()
         cluster.pass_time(10)
@@ -129,7 +129,7 @@ def test_a_wait_returns_the_outcome_or_raises_it():
         own.take("again")
         outcomes.append(own.replies)
 
-    node.jobs.start(work)
+    node.shared.jobs.start(work)
     later.pop()(Busy("no"))
     later.pop()("reply")
     assert outcomes == [7, ["reply"]]
@@ -144,7 +144,7 @@ def test_the_first_answer_wins_and_a_later_one_still_settles_the_debt_of_its_pee
         job.wait_until(lambda: any(each.reply for each in questions), inf)
         winners.extend(each.peer for each in questions if each.reply)
 
-    a.jobs.start(work)
+    a.shared.jobs.start(work)
     a.end_turn()
     cluster.carry(cluster.links[a.id, c.id])
     c.end_turn()
@@ -219,7 +219,7 @@ def test_a_remote_raises_when_the_dialogue_cannot_go_on(error):
         except RemoteFailed as failure:
             raised.append((type(failure), failure.refusal))
 
-    a.jobs.start(work)
+    a.shared.jobs.start(work)
     if error is PeerDown:
         cluster.cut(a, b)
     elif error is RemoteFailed:
@@ -238,7 +238,7 @@ def test_questions_end_in_the_order_of_their_replies_and_a_pause_without_one_giv
             question = job.next_ended(questions, 0)
             ended.append(question and (question.peer, bool(question.reply)))
 
-    a.jobs.start(work)
+    a.shared.jobs.start(work)
     a.end_turn()
     assert ended == [], "although the time has passed"
     a.run_timers()
@@ -258,7 +258,7 @@ def test_a_question_on_the_same_topology_outlasts_a_refusal(code, sent):
         questions.append(job.ask_on_same_topology(b.id, read_of(a), ReadReply))
         job.wait_until(lambda: not questions[0].is_open, inf)
 
-    a.jobs.start(work)
+    a.shared.jobs.start(work)
     a.end_turn()
     link = cluster.links[a.id, b.id]
     link.wire.clear()
@@ -276,7 +276,7 @@ def test_a_posted_question_takes_only_the_first_reply_of_its_peer():
         questions.extend(job.post(peer.id, 7, EpochReport(1, False)) for peer in (b, c))
         job.wait_until(lambda: questions[0].reply, inf)
 
-    a.jobs.start(work)
+    a.shared.jobs.start(work)
     for peer, request_id, reply in ((b, 8, "other"), (b, 7, "first"), (b, 7, "second"), (c, 7, "late")):
-        a.jobs.receive(peer.id, request_id, reply)
-    assert [each.replies for each in questions] == [["first"], []] and not a.jobs.posted
+        a.shared.jobs.receive(peer.id, request_id, reply)
+    assert [each.replies for each in questions] == [["first"], []] and not a.shared.jobs.posted

@@ -23,7 +23,9 @@ class Counting(Scene):
     def count(self, level, bucket=None):
         """Returns a list that gets the number of keys, or None."""
         told = []
-        self.a.key_counts.count(bucket or self.a.bucket, level, lambda counts: told.append(counts and counts.keys))
+        self.a.keyspace.key_counts.count(
+            bucket or self.a.bucket, level, lambda counts: told.append(counts and counts.keys)
+        )
         self.run()
         return told
 
@@ -38,6 +40,6 @@ class Counting(Scene):
         node.store.put(bucket.slot_of(b"k"), bucket.row_key(b"k"), None, b"")
 
     def add_pending(self, name, group_key):
-        self.node(name)._shared.pending_rows.groups[group_key] = encode_chunk(
+        self.node(name).shared.pending_rows.groups[group_key] = encode_chunk(
             [0, 0], [b"x", b"y"], [b"", b""], [b"", b""]
         )

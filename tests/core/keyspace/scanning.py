@@ -52,4 +52,4 @@ class Scanning(Scene):
 
     def make_pending(self, name, key):
         rows = [(slot_of(key), LIVE.row_key(key), b"", b"new")] * 2
-        self.node(name)._shared.pending_rows.groups[LIVE.row_key(key)] = encode_chunk(*zip(*rows, strict=True))
+        self.node(name).shared.pending_rows.groups[LIVE.row_key(key)] = encode_chunk(*zip(*rows, strict=True))

@@ -12,7 +12,7 @@ from ringwise.core.peers.messages import KeyCounts
 
 def update(scene):
     scene.command("tick", int(key_counts.FRESH_MS) + 10)
-    counter = scene.node("a").key_counts
+    counter = scene.node("a").keyspace.key_counts
     counter.update(lambda: None)
     scene.run()
     return counter
@@ -20,7 +20,7 @@ def update(scene):
 
 def test_the_figures_of_one_key_without_a_time_to_live():
     scene = Scene(3, FAST)
-    assert scene.node("a").key_counts.record_bytes == 0
+    assert scene.node("a").keyspace.key_counts.record_bytes == 0
     scene.command("a>", "RW.AT all SET k v")
     row_key = LIVE.row_key(b"k")
     size = len(row_key) + len(scene.node("a").store.records[row_key])

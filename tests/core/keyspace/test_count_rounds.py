@@ -56,14 +56,14 @@ def test_only_an_exact_count_waits_for_pending_transactions_and_only_for_those_o
     ending, staying = scene.count(QUORUM), scene.count(ALL)
     scene.command("tick", 30)
     assert ending == []
-    scene.a._shared.pending_rows.groups.clear()
+    scene.a.shared.pending_rows.groups.clear()
     assert scene.duration_ms(ending) == 10 and ending == [2]
     assert scene.duration_ms(staying) >= 100 and staying == [None]
 
 
 def test_an_owner_that_does_not_know_its_transactions_yet_gives_no_exact_count():
     scene = Counting()
-    scene.node("c")._shared.pending_rows.begin_loading()
+    scene.node("c").shared.pending_rows.begin_loading()
     assert scene.count(ALL) == [None]
 
 
@@ -94,7 +94,7 @@ def test_an_owner_pauses_between_large_buckets_and_many_transactions(monkeypatch
     scene, updated = Counting(), []
     for number in (1, 2):
         scene.command("a>", f"SELECT {number}; RW.AT all SET k v")
-    scene.a.key_counts.update(lambda: updated.append(True))
+    scene.a.keyspace.key_counts.update(lambda: updated.append(True))
     scene.run()
     assert scene.duration_ms(updated) == 10
     for number in range(5):
@@ -104,7 +104,7 @@ def test_an_owner_pauses_between_large_buckets_and_many_transactions(monkeypatch
 
 def test_info_gets_the_figures_of_its_own_node_early_and_uses_fresh_ones_again():
     scene, updated = Counting(), []
-    counter = scene.a.key_counts
+    counter = scene.a.keyspace.key_counts
     scene.command("hold", "*>a")
     for number in range(2):
         counter.update(lambda number=number: updated.append(number))
@@ -120,9 +120,9 @@ def test_a_bucket_keeps_its_figures_while_no_owner_can_count_and_loses_them_with
 
     def keys_after_update():
         scene.command("tick", 260)
-        scene.a.key_counts.update(lambda: None)
+        scene.a.keyspace.key_counts.update(lambda: None)
         scene.run()
-        return {number: each.keys for number, each in scene.a.key_counts.buckets.items()}
+        return {number: each.keys for number, each in scene.a.keyspace.key_counts.buckets.items()}
 
     assert keys_after_update() == {0: 2}
     ready = bytes(scene.a.store.tree.ready)

@@ -35,13 +35,13 @@ def counted(cluster, node, level=QUORUM, meanwhile=lambda: None):
     """The number of keys, or None. No hint is handed over, and no repair runs."""
     told = []
     cluster.begin(node)
-    node.key_counts.count(node.bucket, level, told.append)
+    node.keyspace.key_counts.count(node.bucket, level, told.append)
     cluster.run()
     while not told:
         meanwhile()
         cluster.now_ms += 50
         cluster.begin(node)
-        node.jobs._timer.run()
+        node.shared.jobs._timer.run()
         cluster.run()
     (counts,) = told
     return counts and counts.keys
@@ -70,16 +70,16 @@ def test_an_owner_that_lags_does_not_count(size, written, deleted):
     without(cluster, cluster.nodes[1], written, deleted)
     for node in cluster.nodes:
         assert [counted(cluster, node, level) for level in (ONE, QUORUM, ALL)] == [keys, keys, None]
-        node.key_counts.update(lambda: None)
+        node.keyspace.key_counts.update(lambda: None)
         cluster.run()
-        assert node.key_counts.buckets[0].keys == keys
+        assert node.keyspace.key_counts.buckets[0].keys == keys
 
 
 def test_two_owners_that_lack_equally_many_keys_do_not_agree():
     cluster = filled(3)
     without(cluster, cluster.nodes[1], [1000])
     without(cluster, cluster.nodes[2], [1001])
-    assert [node.key_counts.stored for node in cluster.nodes] == [302, 301, 301]
+    assert [node.keyspace.key_counts.stored for node in cluster.nodes] == [302, 301, 301]
     assert [counted(cluster, node) for node in cluster.nodes] == [None] * 3
 
 
@@ -92,7 +92,7 @@ def test_owners_that_are_never_equal_under_writes_agree_on_a_number_that_all_hav
         node.write(b"key:%d" % next(numbers), Write(b"v"), QUORUM, Heard(), 0)
         cluster.run()
 
-    assert 301 <= counted(cluster, node, ALL, write) <= node.key_counts.stored
+    assert 301 <= counted(cluster, node, ALL, write) <= node.keyspace.key_counts.stored
 
 
 @pytest.mark.parametrize("level", ["quorum", "all"])
@@ -100,10 +100,10 @@ def test_dbsize_reads_the_keys_if_too_few_owners_agree(monkeypatch, level):
     monkeypatch.setattr(keyspace, "READ_KEYS_MAX", 100)
     cluster = Racing(3)
     for node in cluster.nodes:
-        node.hints._timer.call = node.repair._timer.call = lambda: SOON
+        node.hints._timer.call = node.maintenance.repair._timer.call = lambda: SOON
     for number, node in enumerate(cluster.nodes):
         without(cluster, node, range(300 * number, 300 * number + 300))
-    assert [node.key_counts.stored for node in cluster.nodes] == [600] * 3
+    assert [node.keyspace.key_counts.stored for node in cluster.nodes] == [600] * 3
     assert cluster.client()(f"RW.AT {level} DBSIZE") == 900
 
 
@@ -112,10 +112,10 @@ def test_every_node_has_the_exact_counts_without_a_walk(size):
     cluster = filled(size)
     walks = [store.walks for store in cluster.stores]
     for node in cluster.nodes:
-        node.key_counts.update(lambda: None)
+        node.keyspace.key_counts.update(lambda: None)
         cluster.run()
-        assert node.key_counts.buckets == {0: BucketKeys(300, 100, 10_000, 20_117)}
-        assert 20 < node.key_counts.record_bytes < 100
+        assert node.keyspace.key_counts.buckets == {0: BucketKeys(300, 100, 10_000, 20_117)}
+        assert 20 < node.keyspace.key_counts.record_bytes < 100
     assert [store.walks for store in cluster.stores] == walks
 
 
@@ -127,7 +127,7 @@ def test_other_owners_count_the_share_of_one_that_is_down_or_silent(is_known):
         if is_known:
             cluster.cut(node, other)
         else:
-            other.key_counts._answer = lambda *_: None
+            other.keyspace.key_counts._answer = lambda *_: None
     assert counted(cluster, node, ONE) == 300
 
 
@@ -141,9 +141,9 @@ def test_no_count_is_given_for_a_part_and_info_estimates(fault):
         else:
             store.tree.ready[:] = bytes(len(store.tree.ready))
     assert counted(cluster, node) is None
-    node.key_counts.update(lambda: None)
+    node.keyspace.key_counts.update(lambda: None)
     cluster.run()
-    assert 200 < node.key_counts.buckets[0].keys < 400
+    assert 200 < node.keyspace.key_counts.buckets[0].keys < 400
 
 
 def test_dbsize_counts_a_large_bucket_and_reads_a_small_one(monkeypatch):

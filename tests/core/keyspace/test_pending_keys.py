@@ -17,7 +17,7 @@ def with_pending(keys):
     for name in {*map(node.bucket.group_of, keys)}:
         row_keys = [node.bucket.row_key(key) for key in keys if node.bucket.group_of(key) == name]
         rows = [(node.bucket.slot_of(name), row_key, b"", b"new") for row_key in row_keys]
-        node._shared.pending_rows.groups[node.bucket.row_key(name)] = encode_chunk(*zip(*rows, strict=True))
+        node.shared.pending_rows.groups[node.bucket.row_key(name)] = encode_chunk(*zip(*rows, strict=True))
     return scene, node
 
 
@@ -25,7 +25,7 @@ def with_pending(keys):
 def test_many_pending_keys_are_walked_with_pauses(name, monkeypatch):
     monkeypatch.setattr(slices, "PACED_AT_ONCE", 10)
     (scene, node), pages = with_pending([name % number for number in range(50)]), []
-    node._shared.slices.clock_ms = count(step=slices.SLICE_MS).__next__
+    node.shared.slices.clock_ms = count(step=slices.SLICE_MS).__next__
     node.scan(0, 100, ONE, pages.append, names_only=True)
     assert not pages
     scene.command("tick", 200)
@@ -44,7 +44,7 @@ def test_an_owner_names_no_keys_until_it_knows_which_are_pending():
     scene = Scene(3, FAST)
     scene.command("a>", "SET k v")
     for node in scene.nodes[:2]:
-        node._shared.pending_rows.begin_loading()
+        node.shared.pending_rows.begin_loading()
     assert scene.command("a>", "KEYS *") + scene.command("tick", 100) == []
-    scene.nodes[1]._shared.pending_rows.end_loading()
+    scene.nodes[1].shared.pending_rows.end_loading()
     assert scene.command("tick", 10) == ["a< [k]"]

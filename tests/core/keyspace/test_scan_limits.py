@@ -48,10 +48,10 @@ def end_walks(scene, names):
 
 def test_a_scan_waits_while_its_node_is_unsure_of_its_membership():
     scene = Scanning("k")
-    scene.a._forming.set_dialing(True)
+    scene.a.membership.forming.set_dialing(True)
     told = scene.scan()
     assert not told and not scene.asked
-    scene.a._forming.set_dialing(False)
+    scene.a.membership.forming.set_dialing(False)
     scene.run()
     assert told == [["k"]]
 

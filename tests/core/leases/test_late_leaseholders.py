@@ -110,7 +110,7 @@ def test_while_an_owner_is_away_the_others_remember_only_groups_with_a_step_that
 
     def remembered():
         rows = sum(bool(node.store.records.get(row)) for node in scene.nodes)
-        return sum(len(node.step_acceptor.groups) for node in scene.nodes), rows
+        return sum(len(node.steps.acceptor.groups) for node in scene.nodes), rows
 
     if is_cut_short:
         scene.command("drop", "c>*", "AcceptStep")

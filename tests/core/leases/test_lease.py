@@ -23,7 +23,7 @@ def lease_of_a(scene, lost, level=b"quorum"):
     scene.command("drop", "a>*", lost)
     scene.node("a").update(KEY, "increment", (b"1",), level_named(level), Heard(), 0)
     scene.run()
-    return scene.node("a").updates.leaseholder.by_name[ROW].lease
+    return scene.node("a").steps.updates.leaseholder.by_name[ROW].lease
 
 
 @pytest.mark.parametrize("fault", [None, "other owner", "earlier write", "later term", "own grant has ended"])

@@ -19,7 +19,7 @@ class Cache(Moves):
         super().__init__(count, config, datacenters)
         self.level = LOCAL_QUORUM if datacenters[0] else QUORUM
         create = partial(bucket_rules.create, name="cache", settings=bucket_rules.Settings(engine="memory", **settings))
-        self.nodes[0].change_buckets(create, lambda _: None)
+        self.nodes[0].topology_requests.change_buckets(create, lambda _: None)
         self.until(lambda: all(node.select("cache") for node in self.nodes))
         self.row_key = self.view(self.nodes[0]).bucket.row_key(KEY)
 

@@ -94,7 +94,7 @@ def test_catching_up_stores_nothing_after_the_log_has_failed():
     hop_until(scene, "Fetch")
     play(scene, "disk c failed", "tick 100")
     assert not count_at_c(scene)
-    assert scene.node("c").jobs.is_quiescent
+    assert scene.node("c").shared.jobs.is_quiescent
 
 
 def test_catching_up_stores_nothing_in_a_bucket_that_was_flushed():

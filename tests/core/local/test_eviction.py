@@ -136,7 +136,7 @@ def test_a_read_shows_the_whole_hash_or_nothing(seed: int, size: int) -> None:
     fields: dict[bytes, bytes] = {}
     for number in range(120):
         node = rng.choice(cache.nodes)
-        cache.until(lambda: all(each.jobs.is_quiescent and each.hints.is_quiescent for each in cache.nodes))
+        cache.until(lambda: all(each.shared.jobs.is_quiescent and each.hints.is_quiescent for each in cache.nodes))
         cache.evict(*rng.sample(cache.owners, rng.choice([0, 0, 1, 1, 2])))
         if not cache.holders():
             fields = {b"field %d" % each: b"first" for each in range(size)}
@@ -170,9 +170,9 @@ def test_repair_finds_an_old_copy_whose_hint_was_lost():
     cache.set(a, NEW)
     cache.die(cache.nodes.index(a))
     cache.heal()
-    b.repair.begin()
-    cache.until(lambda: not b.repair.running)
-    assert NEW in c.store.find(SLOT, cache.row_key) and b.repair.tally.differing == 1
+    b.maintenance.repair.begin()
+    cache.until(lambda: not b.maintenance.repair.running)
+    assert NEW in c.store.find(SLOT, cache.row_key) and b.maintenance.repair.tally.differing == 1
 
 
 def miss_a_write(cache, owner):
@@ -191,14 +191,14 @@ def test_repair_evicts_an_old_copy_if_the_hint_is_lost_and_the_write_evicted():
     a, b, c = cache.owners
     miss_a_write(cache, c)
     cache.evict(a, b)
-    c.repair.begin()
-    cache.until(lambda: not c.repair.running)
+    c.maintenance.repair.begin()
+    cache.until(lambda: not c.maintenance.repair.running)
     assert not cache.holders()
 
 
 def lower_copies(cache):
     lower = partial(change, label="0", settings=Settings(n=2))
-    cache.nodes[0].change_buckets(lower, lambda _: None)
+    cache.nodes[0].topology_requests.change_buckets(lower, lambda _: None)
     cache.until(lambda: all(len(node.topology.owners[SLOT]) == 2 and not cache.is_moving(node) for node in cache.nodes))
 
 
@@ -263,7 +263,7 @@ def test_an_owner_does_not_evict_a_key_while_a_linearizable_step_on_it_is_open()
     a = cache.owners[0]
     cache.set(a, OLD)
     cache.view(a).put(KEY, NEW, LINEARIZABLE, Heard(), 0)
-    while not (guarding := [node for node in cache.owners[1:] if cache.row_key in node._shared.guarded]):
+    while not (guarding := [node for node in cache.owners[1:] if cache.row_key in node.shared.guarded]):
         for node in cache.nodes:
             cache.step(node)
         cache.deliver()
@@ -305,7 +305,7 @@ def test_a_hash_survives_the_move_of_a_dead_owners_slot():
     cache.update(a, "hash_set", *hash_arguments({b"%d" % each: bytes(500) for each in range(17)}))
     cache.die(cache.nodes.index(c))
     cache.update(a, "hash_set", *hash_arguments({b"last": NEW}))
-    a.remove(c.name, lambda _: None)
+    a.topology_requests.remove(c.name, lambda _: None)
     cache.until(lambda: c.id not in a.topology.owners[SLOT] and cache.is_quiescent())
     assert len(reading.fields(cache.read(b), cache.wall_ms)) == 18
 
@@ -539,8 +539,8 @@ def test_a_late_write_does_not_fill_a_register_that_began_after_an_eviction():
     cache.read(a)
     cache.evict(*cache.owners)
     assert not cache.read(a, LINEARIZABLE)
-    a._shared.late_writes.keep(cache.row_key, old)
-    cache.until(lambda: not a._shared.late_writes.keys)
+    a.shared.late_writes.keep(cache.row_key, old)
+    cache.until(lambda: not a.shared.late_writes.keys)
     assert not cache.read(a, LINEARIZABLE)
 
 

@@ -25,8 +25,8 @@ def restart(cache, node):
 
 def repair(cache):
     for node in cache.nodes:
-        node.repair.begin()
-        cache.until(lambda node=node: not node.repair.running)
+        node.maintenance.repair.begin()
+        cache.until(lambda node=node: not node.maintenance.repair.running)
 
 
 def value(cache, node):
@@ -46,7 +46,7 @@ def test_a_key_survives_a_node_that_is_killed_while_its_slot_moves():
     a.hints._timer.call = lambda: SOON  # The hint for b is still on its way when the owners change.
     cache.heal()
     assert cache.write(a, b"a later write in another bucket", QUORUM)
-    a.remove(c.name, lambda _: None)
+    a.topology_requests.remove(c.name, lambda _: None)
     cache.until(lambda: c.id not in a.topology.owners[SLOT] and not cache.is_moving(a))
     a.hints._timer.call = a.hints._go_on
     cache.until(cache.is_quiescent)
@@ -99,7 +99,9 @@ def test_repair_spreads_a_key_that_most_owners_have_missed(other_bucket_evicts):
     written_to_one_owner(cache)
     if other_bucket_evicts:
         settings = bucket_rules.Settings(engine="memory")
-        cache.nodes[0].change_buckets(lambda each: bucket_rules.create(each, "full", settings), lambda _: None)
+        cache.nodes[0].topology_requests.change_buckets(
+            lambda each: bucket_rules.create(each, "full", settings), lambda _: None
+        )
         cache.until(lambda: all(node.select("full") for node in cache.nodes))
         full = cache.nodes[0].select("full")
         full.put(KEY, OLD, QUORUM, heard := Heard(), 0)
@@ -180,8 +182,8 @@ def test_evictions_are_remembered_after_a_start(disk):
             node.store.records = {key: row for key, row in node.store.records.items() if b"{evicted}" not in key}
         restart(cache, node).hints._timer.call = lambda: SOON
     cache.heal()
-    c.repair.begin()
-    cache.until(lambda: not c.repair.running)
+    c.maintenance.repair.begin()
+    cache.until(lambda: not c.maintenance.repair.running)
     assert not cache.holders()
 
 
@@ -211,8 +213,8 @@ def test_beside_an_older_release_no_mark_is_sent_or_trusted(monkeypatch):
         a, _, c = cache.owners
         leave_stale_copy(cache)
         cache.heal()
-        c.repair.begin()
-        cache.until(lambda: not c.repair.running)
+        c.maintenance.repair.begin()
+        cache.until(lambda: not c.maintenance.repair.running)
         assert c.topology.format == FORMAT_BEFORE and not sent and not cache.holders()
         assert not any(b"{evicted}" in key for store in cache.stores for key in store.records)
     for node in cache.nodes:

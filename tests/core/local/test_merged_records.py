@@ -55,7 +55,7 @@ class Meeting(Scene):
         self.row = ROW
         if is_cache:
             create = partial(bucket_rules.create, name="cache", settings=bucket_rules.Settings(engine="memory"))
-            self.node("a").change_buckets(create, lambda _: None)
+            self.node("a").topology_requests.change_buckets(create, lambda _: None)
             self.until(lambda: all(node.select("cache") for node in self.nodes))
             self.row = self.node("c").select("cache").bucket.row_key(KEY)
         self.store = self.node("c").store
@@ -91,7 +91,7 @@ class Meeting(Scene):
     def catch_up(self, name="c", **options):
         """Returns the merged state, or None."""
         states = []
-        self.node(name).catch_up.bring(self.ids["a"], SLOT, ROW, states.append, **options)
+        self.node(name).transfer.catch_up.bring(self.ids["a"], SLOT, ROW, states.append, **options)
         self.until(lambda: states)
         self.run()
         return states[0]
@@ -101,10 +101,12 @@ class Meeting(Scene):
         node, results = self.node("c"), []
 
         def work(job):
-            intake = Intake(node._shared, job, node.catch_up, self.ids["a"], lambda *_: None, is_new_owner=is_new_owner)
+            intake = Intake(
+                node.shared, job, node.transfer.catch_up, self.ids["a"], lambda *_: None, is_new_owner=is_new_owner
+            )
             results.append((intake.merge({ROW: record})[0].state, intake.gained))
 
-        node.jobs.start(work)
+        node.shared.jobs.start(work)
         self.until(lambda: results)
         return results[0]
 
@@ -151,12 +153,12 @@ def test_a_cache_issues_no_dot_again_that_a_later_set_has_dropped():
     """V2: an older copy comes back, from which the node would count on."""
     scene = Meeting(is_cache=True)
     node = scene.node("c")
-    older = node.dots.put(b"", b"older", 5)
-    dropped = node.dots.put(older, b"dropped", 6)
+    older = node.shared.dots.put(b"", b"older", 5)
+    dropped = node.shared.dots.put(older, b"dropped", 6)
     scene.give(dropped)
     scene.write_frame(put(b"", b"x", 7))
     scene.write_frame(older)
-    assert versions.newest(node.dots.put(scene.stored, b"next", 8)).dot != versions.newest(dropped).dot
+    assert versions.newest(node.shared.dots.put(scene.stored, b"next", 8)).dot != versions.newest(dropped).dot
 
 
 @pytest.mark.parametrize("fate", ["hidden", "replaced", "read_by_a_step"])
@@ -253,7 +255,7 @@ def test_catching_up_fails_if_a_write_that_came_meanwhile_has_an_unreadable_page
     monkeypatch.setattr(collection_merge, "merge", merge_from_disk)
     scene.give(OLD)
     scene.give(NEW, "a")
-    scene.node("c").catch_up.bring(scene.ids["a"], SLOT, ROW, states.append)
+    scene.node("c").transfer.catch_up.bring(scene.ids["a"], SLOT, ROW, states.append)
     scene.give(MINE)
     scene.run()
     assert states == [None] and scene.stored is MINE and not scene.store.log
@@ -291,7 +293,7 @@ def test_only_a_new_owner_takes_a_state_that_was_accepted_below_its_promise(is_n
 
 def store(scene, local, record, merge=versions.merge):
     scene.give(local)
-    return scene.node("c")._shared.incoming.store(SLOT, ROW, local, record, merge)
+    return scene.node("c").shared.incoming.store(SLOT, ROW, local, record, merge)
 
 
 def test_a_state_that_the_linearizable_record_has_seen_is_no_late_write():
@@ -302,7 +304,7 @@ def test_a_state_that_the_linearizable_record_has_seen_is_no_late_write():
 
 def test_an_evicted_state_is_no_late_write():
     scene = Meeting()
-    scene.node("c")._shared.late_writes.keep(ROW, b"")
+    scene.node("c").shared.late_writes.keep(ROW, b"")
     assert not scene.late_writes()
 
 

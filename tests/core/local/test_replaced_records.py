@@ -47,7 +47,7 @@ def kept_at(scene, name):
 
 def repair(scene, name):
     assert scene.command(f"{name}>", f"RW.REPAIR SLOT {SLOT}") == [f"{name}< OK"]
-    scene.until(lambda: not scene.node(name).repair.running)
+    scene.until(lambda: not scene.node(name).maintenance.repair.running)
 
 
 def assert_takes_effect(scene):

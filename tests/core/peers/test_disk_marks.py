@@ -45,15 +45,15 @@ class Marking(Cluster):
     def _node(self, member, topology, store):
         node = super()._node(member, topology, store)
         self.files[node] = self.next_file or File()
-        node.copy_guard.start(self.files[node], self.chance.randbytes)
+        node.membership.copy_guard.start(self.files[node], self.chance.randbytes)
         return node
 
     def connect(self, a, b):
         """Returns the two reasons to refuse the link."""
         link, twin = MemoryLink(b.id), MemoryLink(a.id)
         link.pair_with(twin)
-        of_a, of_b = a.hello(), b.hello()
-        reasons = a.check_hello(of_b, link), b.check_hello(of_a, twin)
+        of_a, of_b = a.membership.handshake.hello(), b.membership.handshake.hello()
+        reasons = a.membership.handshake.check_hello(of_b, link), b.membership.handshake.check_hello(of_a, twin)
         if reasons == (None, None):
             self.links[a.id, b.id], self.back[a.id, b.id] = link, twin
             a.link_up(link)
@@ -100,9 +100,11 @@ def test_an_idle_node_that_is_put_back_gives_up_and_its_peer_names_it():
     cluster.wait(INTERVAL_MS + 100)
     copy = cluster.run_on(third, image)
     assert cluster.connect(copy, first) == (Outdated(third.id, "n3"),) * 2
-    assert (copy.copy_guard.verdict, first.copy_guard.verdict) == (Outdated(third.id, "n3"), None)
+    assert (copy.membership.copy_guard.verdict, first.membership.copy_guard.verdict) == (Outdated(third.id, "n3"), None)
     cluster.wait(100)
-    assert conditions(first) == ["member_outdated"] and copy._forming.holds_reads and cluster.disk(copy) == image
+    assert (
+        conditions(first) == ["member_outdated"] and copy.membership.forming.holds_reads and cluster.disk(copy) == image
+    )
     assert cluster.connect(cluster.run_on(copy, cluster.disk(third)), first) == (None, None)
     cluster.wait(100)
     assert not conditions(first)
@@ -110,21 +112,21 @@ def test_an_idle_node_that_is_put_back_gives_up_and_its_peer_names_it():
 
 def test_a_scan_waits_until_all_members_were_tried():
     node, pages = Marking().nodes[0], []
-    node.set_dialing(True)
+    node.membership.copy_guard.set_dialing(True)
     node.scan(1 << 100, 10, Level.parse(b"one"), pages.append)
     assert not pages
-    node.set_dialing(False)
+    node.membership.copy_guard.set_dialing(False)
     assert [page.cursor for page in pages] == [0]
 
 
 def test_a_flush_waits_for_that_too():
     cluster, flushes = Marking(), []
     node, epoch = cluster.nodes[0], cluster.nodes[0].topology.epoch
-    node.set_dialing(True)
-    node.flush_all(flushes.append)
+    node.membership.copy_guard.set_dialing(True)
+    node.topology_requests.flush_all(flushes.append)
     cluster.wait(200)
     assert not flushes and node.topology.epoch == epoch
-    node.set_dialing(False)
+    node.membership.copy_guard.set_dialing(False)
     cluster.wait(200)
     assert flushes == [None] and node.topology.epoch > epoch
 
@@ -144,16 +146,16 @@ def test_one_condition_names_all_outdated_members_with_their_addresses():
 def test_a_read_waits_for_that_even_if_the_copy_is_from_before_the_cluster_has_formed():
     cluster, heard, level = Marking(formed=False), Heard(), Level.parse(b"one")
     node = cluster.nodes[0]
-    node.set_dialing(True)
+    node.membership.copy_guard.set_dialing(True)
     node.get(b"key", level, heard, 0)
     cluster.wait(100)
     assert not heard.outcomes
-    node.set_dialing(False)
+    node.membership.copy_guard.set_dialing(False)
     cluster.wait(100)
     assert list(heard.outcomes) == [0] and not node.topology.formed
-    node.set_dialing(True)
+    node.membership.copy_guard.set_dialing(True)
     node.put(b"key", b"value", level, heard, 1)
-    node.set_dialing(False)
+    node.membership.copy_guard.set_dialing(False)
     cluster.wait(100)
     assert heard.outcomes[1][0] == "stored"
 
@@ -163,7 +165,7 @@ def test_a_second_process_gives_up_once_the_first_has_answered_and_its_datagrams
     first, _, third = cluster.nodes
     clone = cluster.beside(third, cluster.disk(third))
     assert cluster.connect(clone, first) == (Undecided(third.id, "n3"),) * 2
-    assert clone._forming.holds_writes and clone.copy_guard.verdict is None
+    assert clone.membership.forming.holds_writes and clone.membership.copy_guard.verdict is None
     for _ in range(10):
         cluster.pass_time(100)
         cluster.begin(clone)
@@ -171,9 +173,9 @@ def test_a_second_process_gives_up_once_the_first_has_answered_and_its_datagrams
     assert clone.liveness.datagrams
     for packet in clone.liveness.datagrams:
         first.liveness.receive(packet.payload, cluster.now_ms)
-    assert first.addresses()[third.id] == (third.member.host, third.member.peer_port) and not conditions(first)
+    assert first.liveness.addresses()[third.id] == (third.member.host, third.member.peer_port) and not conditions(first)
     assert cluster.connect(clone, first) == (Duplicate(third.id, "n3"),) * 2
-    assert clone.copy_guard.verdict == Duplicate(third.id, "n3")
+    assert clone.membership.copy_guard.verdict == Duplicate(third.id, "n3")
     cluster.wait(100)
     assert conditions(first) == ["member_duplicated"] and first.is_up(third.id)
     cluster.wait(SHOWN_MS)
@@ -190,7 +192,7 @@ def test_a_link_of_a_process_that_has_vanished_gives_way_without_an_alarm():
     assert cluster.connect(moved, first) == (None, None)
     cluster.begin(moved)
     moved.run_timers()
-    assert not moved.copy_guard.is_starting and not conditions(first)
+    assert not moved.membership.copy_guard.is_starting and not conditions(first)
 
 
 @pytest.mark.parametrize("dials", [True, False])
@@ -214,7 +216,7 @@ def test_after_a_doubt_requests_wait_for_a_link_that_the_node_has_dialled(dials)
         assert heard.outcomes[0][0] == "stored"
     else:
         cluster.wait(DOUBT_MS)
-    assert not moved.copy_guard.is_starting
+    assert not moved.membership.copy_guard.is_starting
 
 
 def test_a_node_that_serves_without_a_majority_is_neither_held_nor_stopped():
@@ -226,12 +228,12 @@ def test_a_node_that_serves_without_a_majority_is_neither_held_nor_stopped():
     clone = cluster.beside(node, cluster.disk(node))
     assert cluster.connect(clone, third) == (None, None)
     assert cluster.connect(node, third) == (Undecided(node.id, "n1"),) * 2
-    assert not node._forming.holds_reads
+    assert not node.membership.forming.holds_reads
     cluster.by_id[clone.id] = clone  # It answers the question of its peer.
     cluster.nodes.append(clone)
     cluster.wait(100)
     assert cluster.connect(node, third) == (Duplicate(node.id, "n1"),) * 2
-    assert node.copy_guard.verdict is None
+    assert node.membership.copy_guard.verdict is None
 
 
 def test_a_majority_in_its_data_centre_lets_a_node_make_marks():
@@ -256,7 +258,7 @@ def test_the_only_copy_of_some_slots_is_not_to_be_replaced():
     cluster.connect(copy, first)
     cluster.wait(100)
     settings = SimpleNamespace(data_dir=Path("data"), shares_ports=False)
-    refusal = refusal_of(copy.copy_guard.verdict, "n1", settings, copy.topology.document)
+    refusal = refusal_of(copy.membership.copy_guard.verdict, "n1", settings, copy.topology.document)
     assert "stop all members" in str(refusal) and "recover --snapshot" in str(refusal) and "replace" not in str(refusal)
     assert conditions(first) == ["member_outdated"]
 
@@ -266,7 +268,10 @@ def test_of_two_processes_that_meet_the_one_at_the_recorded_address_stays():
     third = cluster.nodes[2]
     original, clone = cluster.run_on(third, cluster.disk(third)), cluster.beside(third, cluster.disk(third))
     assert None not in cluster.connect(clone, original)
-    assert (clone.copy_guard.verdict, original.copy_guard.verdict) == (Duplicate(third.id, "n3"), None)
+    assert (clone.membership.copy_guard.verdict, original.membership.copy_guard.verdict) == (
+        Duplicate(third.id, "n3"),
+        None,
+    )
 
 
 def test_a_member_is_accepted_after_a_month_in_which_the_others_have_forgotten_the_runs_that_it_knows(monkeypatch):
@@ -288,34 +293,36 @@ def test_a_member_is_accepted_after_a_month_in_which_the_others_have_forgotten_t
 def test_a_hello_that_a_mark_has_overtaken_raises_no_alarm():
     cluster = Marking()
     first, second, _ = cluster.nodes
-    late = second.hello()
+    late = second.membership.handshake.hello()
     cluster.wait(INTERVAL_MS + 100)
-    assert [first.check_hello(late), first.check_hello(late)] == [Overtaken(second.id, "n2")] * 2
+    assert [first.membership.handshake.check_hello(late), first.membership.handshake.check_hello(late)] == [
+        Overtaken(second.id, "n2")
+    ] * 2
     cluster.wait(100)
-    assert not conditions(first) and first.check_hello(second.hello()) is None
+    assert not conditions(first) and first.membership.handshake.check_hello(second.membership.handshake.hello()) is None
 
 
 def test_neither_does_one_that_a_mark_from_a_third_member_has_overtaken():
     cluster = Marking()
     first, second, _ = cluster.nodes
-    new, late = cluster.outsider(), second.hello()
+    new, late = cluster.outsider(), second.membership.handshake.hello()
     cluster.wait(INTERVAL_MS + 100)
     assert cluster.connect(new, first) == cluster.connect(first, new) == (None, None)
     cluster.ask_to_join(new, first)
-    assert new.check_hello(late) == Overtaken(second.id, "n2")
+    assert new.membership.handshake.check_hello(late) == Overtaken(second.id, "n2")
     cluster.wait(100)
-    assert not conditions(new) and new.check_hello(second.hello()) is None
+    assert not conditions(new) and new.membership.handshake.check_hello(second.membership.handshake.hello()) is None
 
 
 def test_a_machine_that_is_put_back_with_its_memory_is_refused_at_once_and_named_soon():
     cluster = Marking()
     first, second, _ = cluster.nodes
-    remembered = second.hello()
+    remembered = second.membership.handshake.hello()
     cluster.wait(INTERVAL_MS + 100)
     cluster.cut(first, second)
-    assert first.check_hello(remembered) is not None
+    assert first.membership.handshake.check_hello(remembered) is not None
     cluster.wait(OVERTAKING_MS)
-    assert first.check_hello(remembered) == Outdated(second.id, "n2")
+    assert first.membership.handshake.check_hello(remembered) == Outdated(second.id, "n2")
     cluster.wait(100)
     assert "member_outdated" in conditions(first)
 
@@ -333,7 +340,7 @@ def test_two_copies_of_a_cluster_stay_apart_and_both_go_on():
     assert ours.connect(starting, other) == (Forked(other.id, "n2"), Forked(starting.id, "n1"))
     for cluster, node in ((ours, starting), (theirs, other)):
         cluster.wait(100)
-        assert node.copy_guard.verdict is None and conditions(node) == ["cluster_forked"]
+        assert node.membership.copy_guard.verdict is None and conditions(node) == ["cluster_forked"]
     theirs.wait(SHOWN_MS)  # One side has been stopped.
     assert not conditions(other)
 
@@ -359,11 +366,11 @@ def test_a_run_begins_only_when_all_members_were_tried_and_a_majority_has_answer
     node = cluster.run_on(cluster.nodes[0], image)
     cluster.connect(node, cluster.nodes[1])
     cluster.wait(INTERVAL_MS)
-    node.set_dialing(True)
+    node.membership.copy_guard.set_dialing(True)
     cluster.connect(node, cluster.nodes[2])
     cluster.wait(INTERVAL_MS)
     assert cluster.disk(node).runs == image.runs
-    node.set_dialing(False)
+    node.membership.copy_guard.set_dialing(False)
     cluster.wait(100)
     assert cluster.disk(cluster.nodes[1]).known[node.id] == cluster.disk(node).last != image.last
 
@@ -375,7 +382,9 @@ def test_quiescence_waits_until_all_members_have_stored_a_later_mark(failing):
     node, image = cluster.nodes[0], cluster.disk(cluster.nodes[0])
     cluster.files[cluster.nodes[failing]].fails = True
     node.store.sync_mode = "off"
-    node._tombstones.quiesce(lambda: answers.append([cluster.disk(each) for each in cluster.nodes[1:]]), b"asker")
+    node.maintenance.local_tombstones.quiesce(
+        lambda: answers.append([cluster.disk(each) for each in cluster.nodes[1:]]), b"asker"
+    )
     cluster.wait(2 * INTERVAL_MS)
     assert not answers and conditions(cluster.nodes[failing]) == ["marks_unsaved"]
     cluster.files[cluster.nodes[failing]].fails = False
@@ -416,7 +425,7 @@ def test_a_copy_does_not_get_in_through_a_node_that_joins(is_lost):
     cluster.wait(2 * INTERVAL_MS)  # The Hellos of the honest members are outdated by now, too.
     cluster.ask_to_join(new, first)
     assert [new.is_up(each.id) for each in (first, second, copy)] == [True, True, False]
-    assert not new.copy_guard.believes(copy.id, (copy.member.host, copy.member.peer_port))
+    assert not new.membership.copy_guard.believes(copy.id, (copy.member.host, copy.member.peer_port))
     assert None not in cluster.connect(new, copy)
     cluster.wait(OVERTAKING_MS + 100)
     assert cluster.connect(new, copy) == (Outdated(third.id, "n3"),) * 2
@@ -428,13 +437,13 @@ def test_a_node_that_joins_takes_no_mark_of_a_fork():
     far = DiskMark(b"fork", 1_000)
     fork = cluster.beside(third, Lineage((far,), known={second.id: far}))
     new = cluster.outsider()
-    assert new.check_hello(fork.hello()) is None
+    assert new.membership.handshake.check_hello(fork.membership.handshake.hello()) is None
     for seed in (first, second):
         assert cluster.connect(new, seed) == cluster.connect(seed, new) == (None, None)
     cluster.ask_to_join(new, first)
     cluster.wait(100)
     assert all(cluster.disk(new).accepts(each.id, cluster.disk(each)) for each in (first, second, third))
-    assert new.check_hello(fork.hello()) is not None
+    assert new.membership.handshake.check_hello(fork.membership.handshake.hello()) is not None
 
 
 @pytest.mark.parametrize(("slow", "save_ms"), [((0, 1, 2), 2_500), ((0,), 8_000), ((1,), 8_000)])
@@ -442,7 +451,7 @@ def test_tombstones_are_collected_however_long_a_save_takes(slow, save_ms):
     cluster = Marking(config=CONFIG)
     until(cluster, lambda: all(node.hints.is_quiescent for node in cluster.nodes))
     for node in (cluster.nodes[number] for number in slow):
-        node.disk_marks._compute = lambda job, then, node=node: node.after(save_ms, lambda: then(job()))
+        node.membership.disk_marks._compute = lambda job, then, node=node: node.after(save_ms, lambda: then(job()))
     set_and_delete(cluster)
     for _ in range(400):
         for store in cluster.stores:
@@ -460,4 +469,4 @@ def test_no_mark_is_made_or_sent_while_a_release_without_marks_may_come_back():
     for a, b in [(0, 1), (1, 0), (0, 2), (2, 0)]:
         cluster.connect(cluster.nodes[a], cluster.nodes[b])
     cluster.wait(2 * INTERVAL_MS)
-    assert [(cluster.disk(node), node.disk_marks._number) for node in cluster.nodes] == [(Lineage(), 0)] * 3
+    assert [(cluster.disk(node), node.membership.disk_marks._number) for node in cluster.nodes] == [(Lineage(), 0)] * 3

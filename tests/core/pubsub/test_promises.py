@@ -50,13 +50,13 @@ def test_counts_follow_at_once_and_forget_closed_connections_and_dead_nodes():
     world = World(network=Quality(5.0, 5.0))
     n1, n2, n3 = world.machines
     leaves, closes, _ = world.subscriber(n2), world.subscriber(n2), world.subscriber(n3)
-    assert n1.node.receivers(b"news") == 3
+    assert n1.node.pubsub.receivers(b"news") == 3
     leaves.send("UNSUBSCRIBE")
     world.until(lambda: not leaves.confirmed_ms)
-    assert n1.node.receivers(b"news") == 2
+    assert n1.node.pubsub.receivers(b"news") == 2
     closes.close()
     n3.crash(False)
-    world.until(lambda: n1.node.receivers(b"news") == 0)
+    world.until(lambda: n1.node.pubsub.receivers(b"news") == 0)
     n3.start()
     world.until(lambda: not n1.node.pubsub.subscriptions.counts)
 

@@ -10,7 +10,9 @@ def world():
     with small_ring():
         world = World()
         world.until(
-            lambda: all(node.readiness.why_not() is None and len(node.peers.links) == 2 for node in world.cluster.nodes)
+            lambda: all(
+                node.services.readiness.why_not() is None and len(node.peers.links) == 2 for node in world.cluster.nodes
+            )
         )
         yield world
 

@@ -90,7 +90,7 @@ class Moves(Cluster):
         new = planned[-1]
         new.store.sync_mode = "periodic"
         self.move(*planned)
-        self.until(lambda: new.bootstrap.active and new.bootstrap.share == 1)
+        self.until(lambda: new.maintenance.bootstrap.active and new.maintenance.bootstrap.share == 1)
 
     def switch(self, new: Node, asked: Node) -> None:
         """The disk of the new owner has everything, so it answers reads, and `asked` knows it."""
@@ -100,4 +100,6 @@ class Moves(Cluster):
     def is_quiescent(self) -> bool:
         """The slot has moved, and no other node has a copy or a hint."""
         known = len({node.topology.epoch for node in self.nodes}) == 1 and not self.is_moving(self.nodes[0])
-        return known and all(node.surplus_copies.is_quiescent and node.hints.is_quiescent for node in self.nodes)
+        return known and all(
+            node.maintenance.surplus_copies.is_quiescent and node.hints.is_quiescent for node in self.nodes
+        )

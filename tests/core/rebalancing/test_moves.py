@@ -63,7 +63,7 @@ def test_new_owners_share_their_documents() -> None:
     cluster = Cluster(7, config=replace(FAST, step_pause_ms=300))
     write(cluster, first := cluster.nodes[0], 100)
     before = first.topology.epoch
-    first.set_weight(cluster.nodes[-1].name, 0.1, lambda _document: None)
+    first.topology_requests.set_weight(cluster.nodes[-1].name, 0.1, lambda _document: None)
     settle(cluster)
     assert 5 <= first.topology.epoch - before < 2 + 6 * 3 // 2, "alone, each of six nodes needs three"
     check(cluster, 100)
@@ -88,7 +88,7 @@ def test_surplus_copies_wait_for_slots_that_are_copied_but_not_for_ever(monkeypa
     while not deleted_after(1):
         assert cluster.now_ms < 10_000
     first = deleted_after(10)
-    assert new.bootstrap.active and first == deleted_after(10)
+    assert new.maintenance.bootstrap.active and first == deleted_after(10)
     monkeypatch.setattr(surplus_copies, "YIELD_MS", 0.0)
     for node in cluster.nodes:
         node.timers.wake_all()
@@ -99,7 +99,7 @@ def test_a_member_leaves_with_its_data() -> None:
     cluster = Cluster(4, config=FAST)
     write(cluster, cluster.nodes[0], 300)
     told: list[object] = []
-    cluster.nodes[0].set_weight("n2", 0.0, told.append)
+    cluster.nodes[0].topology_requests.set_weight("n2", 0.0, told.append)
     settle(cluster)
     assert cluster.nodes[1].replaced is not None
     assert len(cluster.nodes[0].topology.members) == 3
@@ -129,20 +129,20 @@ def test_a_cluster_regroups_with_its_data() -> None:
     cluster = Cluster(8, config=FAST)
     node, told = cluster.nodes[3], []
     write(cluster, node, 300)
-    node.regroup(told.append)
-    node.set_pace(100_000, told.append)  # decided while a worker plans
+    node.topology_requests.regroup(told.append)
+    node.topology_requests.set_pace(100_000, told.append)  # decided while a worker plans
     cluster.pass_time(100)
     assert any("try again" in str(each) for each in told if isinstance(each, Refused))
-    node.regroup(told.append)
+    node.topology_requests.regroup(told.append)
     cluster.pass_time(100)
     settle(cluster)
     assert len(set(map(frozenset, node.topology.document.owners()))) <= 24
     check(cluster, 300)
-    node.regroup(told.append)
+    node.topology_requests.regroup(told.append)
     cluster.pass_time(100)
     assert "already" in str(told[-1])
     cluster.die(1)
-    node.regroup(told.append)
+    node.topology_requests.regroup(told.append)
     assert "start or remove n2 first" in str(told[-1])
 
 
@@ -191,7 +191,7 @@ def test_two_lost_members_can_be_removed_at_once() -> None:
     assert cluster.write(a, NEW, ALL)
     cluster.split(b, c)
     for lost in (b, c):
-        a.remove(lost.name, lambda _: None)
+        a.topology_requests.remove(lost.name, lambda _: None)
     cluster.until(lambda: not {b.id, c.id} & a.topology.members.keys())
     cluster.until(lambda: not cluster.is_moving(a))
     assert {a.id, *(node.id for node in cluster.others)} == set(a.topology.owners[SLOT])

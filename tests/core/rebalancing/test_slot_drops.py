@@ -51,7 +51,7 @@ class Handover(Moves):
 
     def write_only_to_c(self):
         old = self.c.store.records[ROW]
-        self.c.store.put(SLOT, ROW, old[:8], self.a.dots.put(old, NEW, self.a.clock.last + 1))
+        self.c.store.put(SLOT, ROW, old[:8], self.a.shared.dots.put(old, NEW, self.a.clock.last + 1))
 
     @property
     def has_copy(self):
@@ -59,15 +59,15 @@ class Handover(Moves):
 
     def ends_with(self, dropped_slots):
         self.until(self.is_quiescent)
-        return not self.has_copy and self.c.surplus_copies.dropped_slots == dropped_slots
+        return not self.has_copy and self.c.maintenance.surplus_copies.dropped_slots == dropped_slots
 
 
 def test_a_donor_drops_its_slot_unread_and_becomes_a_new_actor():
     cluster = Handover()
-    actor = cluster.c.dots.prefix
+    actor = cluster.c.shared.dots.prefix
     cluster.c.store.cold.add(ROW)
     assert cluster.ends_with(dropped_slots=1)
-    assert cluster.c.dots.prefix != actor and cluster.shows(OLD, cluster.c)
+    assert cluster.c.shared.dots.prefix != actor and cluster.shows(OLD, cluster.c)
 
 
 def test_the_handover_root_proves_a_slot_that_clients_have_written_since():
@@ -112,13 +112,13 @@ def test_a_slot_that_has_come_back_since_the_proof_stays():
     cluster = Handover()
     cluster.until_proved()
     cluster.move(cluster.a, cluster.b, cluster.c)
-    cluster.until(lambda: cluster.c.bootstrap.active)
+    cluster.until(lambda: cluster.c.maintenance.bootstrap.active)
     cluster.wait(1_000)
     assert cluster.c.id not in cluster.a.topology.serving[SLOT], "it copies nothing while a drop is under way"
     cluster.c.store.dropping()
     assert cluster.has_copy
     cluster.until(cluster.is_quiescent)
-    assert cluster.has_copy and not cluster.c.surplus_copies.dropped_slots
+    assert cluster.has_copy and not cluster.c.maintenance.surplus_copies.dropped_slots
 
 
 def test_a_node_that_has_left_the_slot_itself_proves_nothing():
@@ -151,11 +151,11 @@ def keep_a_hint(cluster, is_on):
 
 
 def keep_a_late_write(cluster, is_on):
-    (cluster.c.late_writes.keys.add if is_on else cluster.c.late_writes.keys.remove)(bytes(14) + ROW)
+    (cluster.c.shared.late_writes.keys.add if is_on else cluster.c.shared.late_writes.keys.remove)(bytes(14) + ROW)
 
 
 def keep_a_vote(cluster, is_on):
-    cluster.c.step_acceptor.pending_slots = lambda: [SLOT] * is_on
+    cluster.c.steps.acceptor.pending_slots = lambda: [SLOT] * is_on
 
 
 def doubt_the_root(cluster, is_on):
@@ -191,8 +191,8 @@ def test_a_slot_with_a_hint_for_a_member_that_is_down_goes_key_by_key_at_once(mo
     cluster = Handover()
     cluster.cut(cluster.c, cluster.b)
     cluster.c.hints.keep(cluster.b.id, [ROW], True)
-    cluster.until(lambda: cluster.c.surplus_copies.is_quiescent)
-    assert cluster.has_copy and not cluster.c.surplus_copies.dropped_slots
+    cluster.until(lambda: cluster.c.maintenance.surplus_copies.is_quiescent)
+    assert cluster.has_copy and not cluster.c.maintenance.surplus_copies.dropped_slots
 
 
 def test_the_drop_waits_for_requests_that_are_under_way(monkeypatch):
@@ -211,7 +211,7 @@ def test_a_node_is_not_quiescent_before_the_drop_of_its_last_run_has_ended():
     cluster.c = cluster.restart(cluster.c, 9000)
     cluster.heal()
     cluster.wait(8_000)
-    assert not cluster.c.surplus_copies.is_quiescent
+    assert not cluster.c.maintenance.surplus_copies.is_quiescent
     cluster.c.store.is_dropping = False
     cluster.until(cluster.is_quiescent)
 
@@ -221,5 +221,9 @@ def test_the_donors_of_a_join_drop_every_slot():
     write(cluster, cluster.nodes[0], 100)
     new = add(cluster)
     settle(cluster)
-    assert sum(each.surplus_copies.dropped_slots for each in cluster.nodes) == sum(map(bool, new.store.tree.roots)) > 50
+    assert (
+        sum(each.maintenance.surplus_copies.dropped_slots for each in cluster.nodes)
+        == sum(map(bool, new.store.tree.roots))
+        > 50
+    )
     assert sum(len(store.records) for store in cluster.stores) == 300

@@ -64,7 +64,7 @@ class Scene:
             self.cluster.pass_time(ms)
 
     def round(self, node: int = 0, slot: int | None = None, ticks: int = 2_000) -> None:
-        repair = self.cluster.nodes[node].repair
+        repair = self.cluster.nodes[node].maintenance.repair
         repair.begin(slot)
         for _ in range(ticks):
             if not repair.running:
@@ -82,7 +82,7 @@ class Scene:
 def test_equal_replicas_compare_one_root() -> None:
     scene = Scene()
     scene.round()
-    tally = scene.a.repair.tally
+    tally = scene.a.maintenance.repair.tally
     assert (tally.rounds, tally.comparisons, tally.equal, tally.differing) == (1, 2, 2, 0)
     assert tally.hash_bytes < 2 * 100
 
@@ -93,7 +93,7 @@ def test_one_differing_key_is_found_and_repaired(at: int, asker: int) -> None:
     scene.lose(at, b"k7")
     scene.round(asker)
     assert scene.equal
-    tally = scene.cluster.nodes[asker].repair.tally
+    tally = scene.cluster.nodes[asker].maintenance.repair.tally
     assert tally.sent + tally.received == 1 and tally.hash_bytes < 10_000
     chunks = scene.cluster.stores[at].log
     assert row(b"k7") in chunks[-1], "logged where it was lacking"
@@ -108,25 +108,25 @@ def test_a_round_leaves_nothing_to_the_garbage_collector():
 def test_a_difference_is_exchanged_only_when_it_is_seen_twice() -> None:
     scene = Scene()
     record = scene.lose(1, b"k7")
-    scene.a.repair.begin()
+    scene.a.maintenance.repair.begin()
     scene.tick(100)
-    assert scene.a.repair.left == 1 and scene.a.repair.tally.differing == 1
+    assert scene.a.maintenance.repair.left == 1 and scene.a.maintenance.repair.tally.differing == 1
     scene.hold(1, b"k7", record)  # it was in flight
     scene.tick(400)
-    assert not scene.a.repair.running and scene.equal
-    assert scene.a.repair.tally.sent + scene.a.repair.tally.received == 0
+    assert not scene.a.maintenance.repair.running and scene.equal
+    assert scene.a.maintenance.repair.tally.sent + scene.a.maintenance.repair.tally.received == 0
 
 
 def test_a_key_that_is_written_meanwhile_is_left_alone() -> None:
     scene = Scene()
     scene.lose(1, b"k7")
-    scene.a.repair.begin()
+    scene.a.maintenance.repair.begin()
     scene.tick(100)
     scene.put(b"k7", b"new")  # another difference than the one that was seen, or none
     scene.lose(1, b"k7")
     scene.tick(400)
-    assert not scene.a.repair.running and not scene.equal
-    assert scene.a.repair.tally.sent + scene.a.repair.tally.received == 0
+    assert not scene.a.maintenance.repair.running and not scene.equal
+    assert scene.a.maintenance.repair.tally.sent + scene.a.maintenance.repair.tally.received == 0
     scene.round()
     assert scene.equal
 
@@ -136,7 +136,7 @@ def test_an_empty_replica_gets_everything() -> None:
     for number in range(300):
         scene.lose(1, b"k%d" % number)
     scene.round(1)
-    assert scene.equal and scene.b.repair.tally.received == 300
+    assert scene.equal and scene.b.maintenance.repair.tally.received == 300
 
 
 def test_concurrent_versions_become_siblings_on_both_sides() -> None:
@@ -159,12 +159,12 @@ def test_cold_keys_are_loaded_on_both_sides() -> None:
     scene.hold(0, b"k3", DotSource(b"\1" * 6, b"else").put(old, b"newer", scene.a.clock.last + 1))
     scene.cluster.stores[0].cold |= {row(b"k7"), row(b"k3")}
     scene.cluster.stores[1].cold.add(row(b"k3"))
-    scene.a.repair.begin()
+    scene.a.maintenance.repair.begin()
     for _ in range(800):
         scene.tick()
         for store in scene.cluster.stores:
             store.loaded()
-    assert not scene.a.repair.running and scene.equal
+    assert not scene.a.maintenance.repair.running and scene.equal
 
 
 def test_a_round_of_one_slot_repairs_no_other() -> None:
@@ -205,24 +205,24 @@ def test_t5_a_refusal_ends_the_comparison_and_does_no_harm() -> None:
     scene.b.paxos._epoch_requests.clear()  # the other has not heard of it, and is not told before it asks
     scene.round()
     assert [store.records for store in scene.cluster.stores] == before
-    assert scene.a.repair.tally.unanswered == 1
+    assert scene.a.maintenance.repair.tally.unanswered == 1
 
 
 def test_a_flush_ends_the_comparison() -> None:
     scene = Scene()
     scene.lose(1, b"k7")
-    scene.a.repair.begin()
+    scene.a.maintenance.repair.begin()
     scene.tick(100)
     scene.a.flush(lambda _: None)
     scene.tick(400)
-    assert not scene.a.repair.running
-    assert row(b"k7") not in scene.cluster.stores[1].records and scene.a.repair.tally.sent == 0
+    assert not scene.a.maintenance.repair.running
+    assert row(b"k7") not in scene.cluster.stores[1].records and scene.a.maintenance.repair.tally.sent == 0
 
 
 def test_a_lost_answer_ends_the_comparison_and_the_next_round_goes_on() -> None:
     scene = Scene()
     scene.lose(1, b"k7")
-    scene.a.repair.begin()
+    scene.a.maintenance.repair.begin()
     twin = scene.cluster.back[scene.a.id, scene.b.id]
     for _ in range(700):
         scene.tick()
@@ -232,7 +232,7 @@ def test_a_lost_answer_ends_the_comparison_and_the_next_round_goes_on() -> None:
             node.run_timers()
             scene.cluster.step(node)
         twin.wire.clear()
-    assert not scene.a.repair.running or scene.a.repair.tally.unanswered
+    assert not scene.a.maintenance.repair.running or scene.a.maintenance.repair.tally.unanswered
     assert scene.a.is_up(scene.b.id), "repair makes nobody look down"
     scene.round()
     assert scene.equal
@@ -241,12 +241,12 @@ def test_a_lost_answer_ends_the_comparison_and_the_next_round_goes_on() -> None:
 def test_a_broken_link_ends_the_comparison() -> None:
     scene = Scene()
     scene.lose(1, b"k7")
-    scene.a.repair.begin()
+    scene.a.maintenance.repair.begin()
     scene.tick(100)
-    peer = next(node for node in scene.cluster.nodes if node.id == scene.a.repair.with_peer)
+    peer = next(node for node in scene.cluster.nodes if node.id == scene.a.maintenance.repair.with_peer)
     scene.cluster.cut(scene.a, peer)
     scene.tick(600)
-    assert not scene.a.repair.running and scene.a.repair.tally.unanswered == 1
+    assert not scene.a.maintenance.repair.running and scene.a.maintenance.repair.tally.unanswered == 1
 
 
 def test_nothing_is_asked_while_the_link_is_full() -> None:
@@ -255,22 +255,22 @@ def test_nothing_is_asked_while_the_link_is_full() -> None:
     for peer in (scene.b, scene.c):
         link = scene.cluster.links[scene.a.id, peer.id]
         link.ready = lambda: False  # type: ignore[method-assign]
-    scene.a.repair.begin()
+    scene.a.maintenance.repair.begin()
     scene.tick(10)
-    assert scene.a.repair.tally.hash_bytes == 0
+    assert scene.a.maintenance.repair.tally.hash_bytes == 0
 
 
 def test_a_comparison_waits_while_the_link_is_full() -> None:
     """Requests come first, also during a comparison. It goes on when the link is free."""
     scene = Scene()
     scene.lose(1, b"k7")
-    scene.a.repair.begin()
-    while scene.a.repair.with_peer != scene.b.id or not scene.a.repair.left:
+    scene.a.maintenance.repair.begin()
+    while scene.a.maintenance.repair.with_peer != scene.b.id or not scene.a.maintenance.repair.left:
         scene.tick()
     link = scene.cluster.links[scene.a.id, scene.b.id]
     link.ready = lambda: False  # type: ignore[method-assign]
     scene.tick(500)
-    assert scene.a.repair.left == 1 and not scene.equal
+    assert scene.a.maintenance.repair.left == 1 and not scene.equal
     link.ready = lambda: True  # type: ignore[method-assign]
     scene.tick(500)
     assert scene.equal
@@ -281,7 +281,7 @@ def test_a_wrong_tree_alone_exchanges_nothing() -> None:
     leaf = leaf_of(slot_of(b"k7"), b"k7")
     scene.cluster.stores[1].tree.add(row(b"")[:6], leaf, 12345)
     scene.round()
-    tally = scene.a.repair.tally
+    tally = scene.a.maintenance.repair.tally
     assert tally.equal == 1 and tally.differing == 0 and not tally.unanswered
 
 
@@ -289,7 +289,7 @@ def test_only_slots_that_both_nodes_own_are_compared() -> None:
     """Each of five nodes has keys that the other one does not own."""
     scene = Scene(40, nodes=5)
     scene.round()
-    tally = scene.a.repair.tally
+    tally = scene.a.maintenance.repair.tally
     assert tally.comparisons == tally.equal == 4 and tally.differing == 0
 
 
@@ -297,7 +297,7 @@ def test_shared_slots_follow_the_topology() -> None:
     """A slot that has moved away is no longer compared."""
     cluster = Cluster(4, formed=False)
     node = cluster.nodes[0]
-    responder, topology, document = node.repair.responder, node.topology, node.topology.document
+    responder, topology, document = node.maintenance.repair.responder, node.topology, node.topology.document
     assert document is not None
     peers = [member.id for member in document.members if member.id != node.id]
     before = [responder.shared_with(peer) for peer in peers]
@@ -315,10 +315,10 @@ def test_rounds_of_different_nodes_begin_at_different_times() -> None:
     scene = Scene(config=NodeConfig(repair_interval_ms=10_000))
     began: list[list[float]] = [[], [], []]
     for _ in range(600):
-        before = [node.repair.tally.rounds for node in scene.cluster.nodes]
+        before = [node.maintenance.repair.tally.rounds for node in scene.cluster.nodes]
         scene.tick(ms=100.0)
         for number, node in enumerate(scene.cluster.nodes):
-            if node.repair.tally.rounds > before[number]:
+            if node.maintenance.repair.tally.rounds > before[number]:
                 began[number].append(scene.cluster.now_ms)
     assert len({times[0] for times in began}) == 3
     for times in began:
@@ -341,7 +341,7 @@ def test_rounds_come_by_themselves() -> None:
     scene.lose(1, b"k7")
     scene.tick(300, ms=100.0)
     assert scene.equal
-    assert all(2 <= node.repair.tally.rounds <= 6 for node in scene.cluster.nodes)
+    assert all(2 <= node.maintenance.repair.tally.rounds <= 6 for node in scene.cluster.nodes)
 
 
 def test_the_rate_is_bounded() -> None:
@@ -351,13 +351,13 @@ def test_the_rate_is_bounded() -> None:
     for number in range(60):
         scene.put(b"{one slot}%d" % number)
         scene.lose(1, b"{one slot}%d" % number)
-    scene.a.repair.begin()
+    scene.a.maintenance.repair.begin()
     batches: list[tuple[float, int]] = []  # when each arrived, and how many keys it had
-    while scene.a.repair.running:
-        before = scene.a.repair.tally.sent
+    while scene.a.maintenance.repair.running:
+        before = scene.a.maintenance.repair.tally.sent
         scene.tick()
-        if scene.a.repair.tally.sent > before:
-            batches.append((scene.cluster.now_ms, scene.a.repair.tally.sent - before))
+        if scene.a.maintenance.repair.tally.sent > before:
+            batches.append((scene.cluster.now_ms, scene.a.maintenance.repair.tally.sent - before))
     assert scene.equal and len(batches) > 1
     for (before_ms, _), (at_ms, keys) in pairwise(batches):
         assert at_ms - before_ms >= 1000 * keys / rate
@@ -389,5 +389,5 @@ def test_a_regular_round_spends_no_time_on_members_without_shared_slots() -> Non
     cluster = Cluster(4, replace(CONFIG, repair_interval_ms=1_000))
     node = cluster.nodes[0]
     node.topology.install(join(node.topology.document, Member("n9", b"newest", "127.0.0.1", 1, 2, 3)))
-    node.repair._begin_round()
-    assert sorted(node.repair.round.waiting) == [each.id for each in cluster.nodes[1:]]
+    node.maintenance.repair._begin_round()
+    assert sorted(node.maintenance.repair.round.waiting) == [each.id for each in cluster.nodes[1:]]

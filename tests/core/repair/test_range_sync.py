@@ -31,7 +31,7 @@ class Outage:
 
     def __init__(self, config=CONFIG):
         self.cluster = Cluster(config=config)
-        self.repair, self.store = self.cluster.nodes[2].repair, self.cluster.stores[2]
+        self.repair, self.store = self.cluster.nodes[2].maintenance.repair, self.cluster.stores[2]
         self.dots = [DotSource(b"other%d" % number, b"inc1") for number in range(3)]
 
     def write(self, keys, at=(0, 1), age_ms=60_000, **fields):
@@ -122,7 +122,7 @@ def test_a_node_is_not_quiescent_while_a_page_is_under_way():
     donors = outage.cluster.stores[:2]
     for store in donors:
         store.slow_walks = True
-    jobs = outage.cluster.nodes[2].jobs
+    jobs = outage.cluster.nodes[2].shared.jobs
     outage.repair.begin()
     assert outage.until(lambda: any(store.walking for store in donors), 500) and not jobs.is_quiescent
     assert outage.until(lambda: jobs.is_quiescent, 6_000, 100)

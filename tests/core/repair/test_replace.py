@@ -39,16 +39,16 @@ def empty_third(cluster: Cluster) -> tuple[Node, Node]:
     dead = cluster.die(2)
     assert isinstance(lose(cluster, cluster.nodes[0], "n3"), LostMember)
     new = cluster.start_empty(2, dead.member)
-    filling, new.bootstrap.timer.call = new.bootstrap.timer.call, lambda: SOON
+    filling, new.maintenance.bootstrap.timer.call = new.maintenance.bootstrap.timer.call, lambda: SOON
     cluster.ask_to_join(new, cluster.nodes[0])
-    new.bootstrap.timer.call = filling
+    new.maintenance.bootstrap.timer.call = filling
     cluster.run()
     assert all(node.topology.bootstrapping == {new.id} for node in cluster.nodes)
     return dead, new
 
 
 def pause_filling(node: Node) -> None:
-    node.bootstrap.timer.call = lambda: SOON
+    node.maintenance.bootstrap.timer.call = lambda: SOON
 
 
 def fill(cluster: Cluster, new: Node, ticks: int = 2000) -> None:
@@ -58,7 +58,7 @@ def fill(cluster: Cluster, new: Node, ticks: int = 2000) -> None:
             store.sync()
         if not any(node.topology.bootstrapping for node in cluster.nodes):
             return
-    raise AssertionError(new.bootstrap.donors)
+    raise AssertionError(new.maintenance.bootstrap.donors)
 
 
 def same_everywhere(cluster: Cluster, count: int) -> bool:
@@ -256,7 +256,7 @@ def test_a_replaced_node_is_refused_when_it_comes_back(asked: int) -> None:
     dead.begin(cluster.wall_ms, cluster.now_ms)
     dead.put(b"key-1", b"from the dead", QUORUM, heard, 0)
     dead.get(b"key-2", QUORUM, heard, 1)
-    assert dead.check_hello(cluster.nodes[asked].hello()) is None
+    assert dead.membership.handshake.check_hello(cluster.nodes[asked].membership.handshake.hello()) is None
     cluster.run()
     for _ in range(300):
         cluster.pass_time(10)
@@ -335,7 +335,11 @@ def test_bootstrap_waits_for_a_needed_donor_and_names_it() -> None:
     cluster.cut(new, second)
     for _ in range(300):
         cluster.pass_time(10)
-    assert new.bootstrap.active and new.bootstrap.waits_for == [second.id] and 0 < new.bootstrap.share < 1
+    assert (
+        new.maintenance.bootstrap.active
+        and new.maintenance.bootstrap.waits_for == [second.id]
+        and 0 < new.maintenance.bootstrap.share < 1
+    )
     cluster.connect(new, second)
     cluster.connect(second, new)
     fill(cluster, new)
@@ -366,7 +370,7 @@ def test_a_flush_during_bootstrap() -> None:
     _, new = empty_third(cluster)
     for _ in range(5):
         cluster.pass_time(10)
-    assert new.bootstrap.active
+    assert new.maintenance.bootstrap.active
     done: list[Failure | None] = []
     cluster.nodes[0].flush(done.append)
     for _ in range(20):
@@ -383,9 +387,9 @@ def test_bootstrap_continues_after_a_restart() -> None:
     cluster = Cluster(config=replace(FAST, bootstrap_keys_per_s=10_000))
     write(cluster, cluster.nodes[0], 2000)
     _, new = empty_third(cluster)
-    while not new.bootstrap.received:
+    while not new.maintenance.bootstrap.received:
         cluster.pass_time(10)
-    assert new.bootstrap.active and 0 < new.bootstrap.received < 2000
+    assert new.maintenance.bootstrap.active and 0 < new.maintenance.bootstrap.received < 2000
     store, document = cluster.stores[2], new.topology.document
     assert document is not None
     cluster.die(2)
@@ -399,12 +403,12 @@ def test_bootstrap_continues_after_a_restart() -> None:
         cluster.connect(again, other)
         cluster.connect(other, again)
     fill(cluster, again)
-    assert same_everywhere(cluster, 2000) and again.bootstrap.received < 2000
+    assert same_everywhere(cluster, 2000) and again.maintenance.bootstrap.received < 2000
 
 
 def copy_ms(cluster, new, count, each_tick=lambda: None):
     began_ms = cluster.now_ms
-    while new.bootstrap.received < count:
+    while new.maintenance.bootstrap.received < count:
         assert cluster.now_ms < began_ms + 5_000
         each_tick()
         cluster.pass_time(10)
@@ -422,7 +426,7 @@ def test_records_come_in_bulk_and_the_copying_pauses_only_for_clients(clients_at
 
     def serve_a_client():
         if clients_at is not None:
-            cluster.nodes[clients_at]._shared.requests += 100
+            cluster.nodes[clients_at].shared.requests += 100
 
     took_ms = copy_ms(cluster, new, 2000, serve_a_client)
     assert took_ms <= 30 if clients_at is None else took_ms >= 60
@@ -437,10 +441,10 @@ def test_a_look_at_the_status_between_two_pages_is_no_load():
     new.store.on_batch = lambda _, in_haste: hastes.append(in_haste)
 
     def look():
-        new._shared.requests += cluster.now_ms % 30 == 0
+        new.shared.requests += cluster.now_ms % 30 == 0
 
     copy_ms(cluster, new, 60, look)
-    assert new._shared.requests > 10 and all(hastes[2:]) and hastes[2:]
+    assert new.shared.requests > 10 and all(hastes[2:]) and hastes[2:]
 
 
 def test_large_and_damaged_records_and_newer_writes_are_not_lost_in_bulk():
@@ -453,7 +457,7 @@ def test_large_and_damaged_records_and_newer_writes_are_not_lost_in_bulk():
     write(cluster, cluster.nodes[0], 20, b"newer")
     rows = [LIVE.row_key(b"key-%d" % number) for number in range(21, 600, 50)]
     cluster.stores[0].damaged.update(rows)
-    while new.bootstrap.unreadable < len(rows):
+    while new.maintenance.bootstrap.unreadable < len(rows):
         assert cluster.now_ms < 60_000
         cluster.stores[0].loaded()
         cluster.pass_time(100)
@@ -463,8 +467,8 @@ def test_large_and_damaged_records_and_newer_writes_are_not_lost_in_bulk():
 
 def listed_by(node):
     """The number of keys in each page that the node sends from now on."""
-    counts, send = [], node.row_sender._send
-    node.row_sender._send = lambda *batch: (counts.append(len(batch[-1].keys)), send(*batch))
+    counts, send = [], node.maintenance.row_sender._send
+    node.maintenance.row_sender._send = lambda *batch: (counts.append(len(batch[-1].keys)), send(*batch))
     return counts
 
 
@@ -479,7 +483,10 @@ def test_a_second_donor_lists_only_the_slots_that_differ_and_its_records_merge(h
         states.append(DotSource(b"other%d" % number, b"inc1").put(old, b"sibling", versions.max_stamp(old) + 1))
         store.put(slot_of(b"key-1"), row_key, old[:8], states[-1])
         if has_cache:
-            node.repair.responder._live = {LIVE.prefix, BucketIncarnation(20, first_incarnation("memory")).prefix}
+            node.maintenance.repair.responder._live = {
+                LIVE.prefix,
+                BucketIncarnation(20, first_incarnation("memory")).prefix,
+            }
     pages = [listed_by(node) for node in cluster.nodes[:2]]
     fill(cluster, new)
     assert cluster.stores[2].records[row_key] == versions.merge(*states)
@@ -502,7 +509,7 @@ def test_the_copying_waits_for_a_flush_before_clients_have_to():
     write(cluster, cluster.nodes[0], 100)
     _, new = empty_third(cluster)
     cluster.stores[2].pressure = 1.0
-    assert not ends(cluster, 20) and not new.bootstrap.received
+    assert not ends(cluster, 20) and not new.maintenance.bootstrap.received
     cluster.stores[2].pressure = 0.9
     fill(cluster, new)
 
@@ -529,7 +536,7 @@ def test_all_donors_give_a_round_of_slots_before_a_flush():
     store.on_batch, store.flush_taken = noting, flush_taken
     fill(cluster, new)
     flushes = list(filter(None, flushes))
-    assert new.bootstrap.received == 400 and len(flushes) > 2
+    assert new.maintenance.bootstrap.received == 400 and len(flushes) > 2
     assert all(max(first) < min(second) for first, second in pairwise(flushes))
 
 
@@ -545,7 +552,11 @@ def test_the_limit_of_bytes_a_second_holds_in_bulk():
     write(cluster, cluster.nodes[0], 500)
     _, new = empty_third(cluster)
     took_ms = copy_ms(cluster, new, 500)
-    assert 0.8 <= took_ms / 1000 * 50_000 / sum(each.sent_bytes for each in new.bootstrap.donors.values()) <= 1.2
+    assert (
+        0.8
+        <= took_ms / 1000 * 50_000 / sum(each.sent_bytes for each in new.maintenance.bootstrap.donors.values())
+        <= 1.2
+    )
 
 
 def test_a_slow_machine_does_not_make_the_pauses_long():
@@ -579,7 +590,7 @@ def test_a_donor_that_cannot_list_its_keys_is_skipped_and_reported() -> None:
     _, new = empty_third(cluster)
     cluster.stores[0].fail_walks = True
     assert ends(cluster, 12_000)
-    assert new.bootstrap.unreadable
+    assert new.maintenance.bootstrap.unreadable
     assert len(cluster.stores[2].records) >= 50, "all of them, from the other owner"
 
 
@@ -633,7 +644,7 @@ def test_a_page_that_meets_a_full_disk_is_fetched_again() -> None:
     write(cluster, cluster.nodes[0], 200)
     empty_third(cluster)
     for node in cluster.nodes:
-        node.repair._timer.call = lambda: SOON
+        node.maintenance.repair._timer.call = lambda: SOON
     store, met = cluster.stores[2], set()
 
     def fail_once_for_each_slot(batch, _in_haste):
@@ -656,4 +667,4 @@ def test_a_collection_with_missing_changes_is_copied_through_the_log() -> None:
     _, new = empty_third(cluster)
     fill(cluster, new)
     assert any(row_key in chunk for chunk in cluster.stores[2].log)
-    assert new.bootstrap.received == 1 and cluster.stores[2].records[row_key][:8] == record[:8]
+    assert new.maintenance.bootstrap.received == 1 and cluster.stores[2].records[row_key][:8] == record[:8]

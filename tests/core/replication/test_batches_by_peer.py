@@ -97,7 +97,7 @@ def test_r2_each_key_of_a_lost_owner_goes_to_the_fallback_node_that_its_readers_
     scene.cluster.run()
     topology = scene.a.topology
     for index, key in enumerate(scene.keys):
-        fallback = scene.a.fallbacks.order(topology.sets[topology.owner_set[slot_of(key)]])[0]
+        fallback = scene.a.replication.fallbacks.order(topology.sets[topology.owner_set[slot_of(key)]])[0]
         expected = scene.owners(key) ^ ({scene.b.id, fallback} if index in scene.on_b else set())
         assert scene.holders(key) == expected
 

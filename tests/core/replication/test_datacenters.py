@@ -170,13 +170,13 @@ def test_a_data_centre_is_added_and_the_first_one_ends() -> None:
     world.finish_moves(world.eu[0])
     assert world.holders(OLD) == set(world.nodes)
     assert all(node.bucket.default is LOCAL_BY_DEFAULT for node in world.nodes)
-    assert "3 copies in eu" in str(world.decide(partial(world.us[0].set_weight, "n1", 0.0)))
+    assert "3 copies in eu" in str(world.decide(partial(world.us[0].topology_requests.set_weight, "n1", 0.0)))
     change = partial(bucket_rules.change, label="0", settings=Settings(n={"us": 3}))
-    assert isinstance(world.decide(partial(world.us[0].change_buckets, change)), Document)
+    assert isinstance(world.decide(partial(world.us[0].topology_requests.change_buckets, change)), Document)
     world.finish_moves(world.us[0])
     assert world.shows(OLD, world.eu[0], LOCAL_QUORUM)
     world.until(lambda: world.holders(OLD) == set(world.us))
-    assert isinstance(world.decide(partial(world.us[0].set_weight, "n1", 0.0)), Document)
+    assert isinstance(world.decide(partial(world.us[0].topology_requests.set_weight, "n1", 0.0)), Document)
 
 
 def test_a_new_owner_copies_from_a_majority_of_its_own_data_centre() -> None:
@@ -187,7 +187,7 @@ def test_a_new_owner_copies_from_a_majority_of_its_own_data_centre() -> None:
     world.move(third, *world.us, second, new)
     for _ in range(50):
         world.pass_time(100)
-    assert new.bootstrap.active
+    assert new.maintenance.bootstrap.active
     world.heal()
     world.finish_moves(new)
     assert new in world.holders(OLD)
@@ -203,7 +203,7 @@ def test_a_lost_data_centre_is_removed(lost: str) -> None:
     node, *others = [each for each in world.nodes if each not in gone]
     assert world.write(gone[0], OLD, EACH_QUORUM)
     world.create("far", Settings(n={lost: 3}))
-    assert "is up" in str(world.decide(partial(node.remove_datacenters, [lost], True)))
+    assert "is up" in str(world.decide(partial(node.topology_requests.remove_datacenters, [lost], True)))
     world.split(*gone)
     node.put(b"deleted", NEW, LOCAL_QUORUM, Heard(), 0)
     node.update(b"deleted", "delete", (), LOCAL_QUORUM, Heard(), 0)
@@ -211,16 +211,16 @@ def test_a_lost_data_centre_is_removed(lost: str) -> None:
         gone[0].flush(lambda _: None)
     for _ in range(20):
         world.pass_time(100)
-    refusal = world.decide(partial(node.remove_datacenters, [lost], False))
+    refusal = world.decide(partial(node.topology_requests.remove_datacenters, [lost], False))
     assert isinstance(refusal, Refused) and ("--force" in str(refusal)) == (lost == "eu")
-    forced = partial(node.remove_datacenters, [lost], True)
+    forced = partial(node.topology_requests.remove_datacenters, [lost], True)
     assert "add --drop-bucket far" in str(world.decide(forced))
     assert "1 is no bucket that loses" in str(world.decide(partial(forced, drop=["far", "1"])))
-    assert not any(each.tombstones.collected for each in world.nodes)
+    assert not any(each.maintenance.tombstones.collected for each in world.nodes)
     assert isinstance(world.decide(partial(forced, drop=["far"])), Document)
     world.finish_moves(node)
     assert node.bucket.default is QUORUM and node.select("far") is None
-    world.until(lambda: any(each.tombstones.collected for each in (node, *others)))
+    world.until(lambda: any(each.maintenance.tombstones.collected for each in (node, *others)))
     world.heal()
     world.until(lambda: all(each.replaced for each in gone))
     assert world.shows(OLD, node, ALL)
@@ -260,7 +260,9 @@ def test_the_removal_waits_for_a_survivor_that_is_down() -> None:
     world.split(*world.eu, holder)
     assert world.write(holder, NEW, LINEARIZABLE)
     world.split(holder)
-    world.until(lambda: isinstance(world.decide(partial(node.remove_datacenters, ["eu"], True)), Document))
+    world.until(
+        lambda: isinstance(world.decide(partial(node.topology_requests.remove_datacenters, ["eu"], True)), Document)
+    )
     world.until(lambda: f"the removal of members waits for {holder.name}" in str(node.conditions.all()))
     assert not world.write(node, b"a second holder", LINEARIZABLE)
     world.heal()
@@ -276,8 +278,10 @@ def test_the_removal_ends_if_a_lost_survivor_is_replaced() -> None:
     assert world.write(holder, NEW, QUORUM)
     world.heal()
     world.split(*world.eu, lost)
-    world.until(lambda: isinstance(world.decide(partial(node.remove_datacenters, ["eu"], True)), Document))
-    node.replace(lost.name, lambda _: None)
+    world.until(
+        lambda: isinstance(world.decide(partial(node.topology_requests.remove_datacenters, ["eu"], True)), Document)
+    )
+    node.topology_requests.replace(lost.name, lambda _: None)
     world.until(lambda: bool(node.topology.document and node.topology.document.lost))
     number = world.nodes.index(lost)
     new = world.start_empty(number, structs.replace(member_of(9, "us"), name=lost.name))
@@ -334,7 +338,9 @@ def test_a_move_ends_although_most_earlier_owners_were_removed(monkeypatch: pyte
     world.copy(*world.eu, node, new)
     world.switch(new, new)
     world.split(*world.eu)
-    world.until(lambda: isinstance(world.decide(partial(node.remove_datacenters, ["eu"], True)), Document))
+    world.until(
+        lambda: isinstance(world.decide(partial(node.topology_requests.remove_datacenters, ["eu"], True)), Document)
+    )
     world.finish_moves(node)
     assert world.shows(OLD, node, LINEARIZABLE)
 
@@ -364,7 +370,7 @@ def test_a_damaged_record_is_fetched_if_no_majority_is_missing(
     node, fetched = world.us[2], list[bool]()
     world.split(*world.eu[near:], *world.us[:near])
     lost = (lambda: fetched.append(True), lambda _: fetched.append(False))
-    node.loader._fetch(SLOT, node.bucket.row_key(KEY), lost)
+    node.shared.loader._fetch(SLOT, node.bucket.row_key(KEY), lost)
     world.until(lambda: bool(fetched))
     assert fetched == [outcome]
 
@@ -374,8 +380,10 @@ def test_force_needs_a_majority_of_the_remaining_members_and_no_more() -> None:
     node, _, alone = world.eu
     world.split(*world.us)
     world.split(alone)
-    assert "no majority" in str(world.decide(partial(alone.remove_datacenters, ["us"], True)))
-    world.until(lambda: isinstance(world.decide(partial(node.remove_datacenters, ["us"], True)), Document))
+    assert "no majority" in str(world.decide(partial(alone.topology_requests.remove_datacenters, ["us"], True)))
+    world.until(
+        lambda: isinstance(world.decide(partial(node.topology_requests.remove_datacenters, ["us"], True)), Document)
+    )
 
 
 def test_a_silent_data_centre_does_not_slow_clients_that_send_much() -> None:

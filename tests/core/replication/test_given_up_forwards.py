@@ -123,7 +123,7 @@ def test_a_set_of_a_guarded_key_hides_no_later_write(level, reason, later):
     cluster = SlowOwner(level)
     cluster.forward("set", reason)
     cluster.delay_frames_between_owners()
-    guarded, row_key = cluster.first._shared.guarded, cluster.first.bucket.row_key(b"k")
+    guarded, row_key = cluster.first.shared.guarded, cluster.first.bucket.row_key(b"k")
     guarded.add(row_key)
     cluster.run()
     guarded.remove([row_key])

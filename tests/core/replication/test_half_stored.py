@@ -24,7 +24,7 @@ def half_stored(change="INCR", before="PING"):
     for key in keys:
         bank.command("a>", before.format(key))
     bank.send(coordinator, f"MULTI; {change} {keys[0]}; {change} {keys[1]}; EXEC")
-    while sum(bool(bank.node(name)._shared.pending_rows.groups) for name in "abc") < 2:
+    while sum(bool(bank.node(name).shared.pending_rows.groups) for name in "abc") < 2:
         bank.hop()
     bank.command("hold", f"{coordinator}>{bank.other_owners}")
     assert bank.command("a>", "EXISTS", keys[0]) == [f"a< {change == 'INCR':d}"]
@@ -35,7 +35,7 @@ def half_stored(change="INCR", before="PING"):
 def test_the_counts_of_the_owners_show_no_half(change, before, count):
     (bank, _), told = half_stored(change, before), []
     node = bank.node("a")
-    node.key_counts.count(node.bucket, QUORUM, told.append)
+    node.keyspace.key_counts.count(node.bucket, QUORUM, told.append)
     bank.command("tick", 30)
     bank.command("deliver")
     bank.command("tick", 30)
@@ -46,8 +46,8 @@ def test_an_owner_gives_no_count_while_a_transaction_stays_pending(monkeypatch):
     monkeypatch.setattr(key_counts, "AGREE_MS", 30)
     (bank, _), exact, estimated = half_stored(), [], []
     node = bank.node(bank.other_owners[0])
-    node.key_counts.count(node.bucket, QUORUM, exact.append)
-    node.key_counts.count(node.bucket, ONE, estimated.append)
+    node.keyspace.key_counts.count(node.bucket, QUORUM, exact.append)
+    node.keyspace.key_counts.count(node.bucket, ONE, estimated.append)
     bank.command("tick", 70)
     assert exact == [None] and [counts.keys for counts in estimated] == [3]
 

@@ -40,7 +40,7 @@ def test_an_owner_repeats_a_script_itself_if_the_other_one_nearby_is_paused(scen
     scene.do_hold("a>b")
     scene.command("a>", "RW.AT local_strong INCR {k}n")
     scene.do_deliver()
-    while not scene.node("b").step_acceptor.is_open(scene.node("b").bucket.row_key(b"k")):
+    while not scene.node("b").steps.acceptor.is_open(scene.node("b").bucket.row_key(b"k")):
         scene.hop()
     scene.command("pause", "a")
     scene.command("b>", f"RW.AT local_quorum {INCREMENT} 1 {{k}}n")

@@ -144,7 +144,7 @@ def test_no_second_owner_can_stall_with_the_lease_of_a_repetition(what) -> None:
     cluster.die(cluster.nodes.index(a))
     b.store.cold.add(b.bucket.row_key(b"k"))
     pass_deadline(cluster)
-    assert not b.updates.leaseholder.by_name, "the second owner has no step on the key"
+    assert not b.steps.updates.leaseholder.by_name, "the second owner has no step on the key"
     c.put(b"k", b"new", QUORUM, heard, 2)
     cluster.pass_time(10)
     b.store.loaded()

@@ -104,7 +104,7 @@ def test_v8_a_node_is_not_quiescent_while_a_function_runs() -> None:
     heard, settled = Heard(), []
     first.get(b"k", QUORUM, heard, 0)
     cluster.run()
-    cluster.nodes[0]._barrier.ask(lambda: settled.append(True))
+    cluster.nodes[0].maintenance.barrier.ask(lambda: settled.append(True))
     for _ in range(400):
         cluster.pass_time(10)
     assert not settled

@@ -75,7 +75,7 @@ def test_a_listing_shows_no_half(change, count, level):
     keys, coordinator = ["{k}n", f"{{{bank.other}}}n"], bank.roles["the coordinator"]
     bank.command("a>", "; ".join(f"INCR {key}" for key in keys) if count == 0 else "PING")
     bank.send(coordinator, f"MULTI; {change} {keys[0]}; {change} {keys[1]}; EXEC")
-    while not any(bank.node(name).step_acceptor.pending_slots() for name in "abc"):
+    while not any(bank.node(name).steps.acceptor.pending_slots() for name in "abc"):
         bank.hop()
     bank.command("hold", f"{coordinator}>{bank.other_owners}")
     assert bank.command("a>", "EXISTS", keys[0]) == [f"a< {count // 2}"]

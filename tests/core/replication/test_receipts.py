@@ -127,9 +127,9 @@ def test_owners_finish_an_open_pop_by_themselves_whatever_the_name_of_its_list(s
     queue.command("start", "a")
     queue.command("heal")
     node = queue.node("a")
-    assert node.step_acceptor.is_open(name := node.bucket.row_key(key.encode()))
+    assert node.steps.acceptor.is_open(name := node.bucket.row_key(key.encode()))
     queue.command("tick", str(10 * TIMEOUT_MS))
-    assert not node.step_acceptor.is_open(name)
+    assert not node.steps.acceptor.is_open(name)
 
 
 @pytest.mark.parametrize("group", [b"jobs", b"jobs}1", b"{}", b"}{", b"a{b", b"a}\n"])
@@ -256,7 +256,7 @@ def test_no_receipt_is_collected_while_its_sender_may_repeat_the_step():
     assert queue.command("d>", "RPOP k") == []
     for request in [*peers.unanswered(owner)]:
         peers.answered(owner, request.id)
-    barrier = queue.node("d")._barrier
+    barrier = queue.node("d").maintenance.barrier
     barrier._background, barrier._hints = (), SimpleNamespace(is_quiescent=True)  # These do not run in a scene.
     barrier.ask(lambda: quiescent.append(True))
     assert queue.command("heal") + queue.command("tick", str(TIMEOUT_MS)) == quiescent == []

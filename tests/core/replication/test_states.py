@@ -47,5 +47,5 @@ def test_an_acceptor_promises_accepts_and_settles():
     scene.send("a", "MSET {k}a 1 {k}b 2")
     for _ in range(12):
         scene.hop()
-        seen += [each.standing.name for each in scene.node("b").step_acceptor.groups.values()]
+        seen += [each.standing.name for each in scene.node("b").steps.acceptor.groups.values()]
     assert [*dict.fromkeys(seen)] == ["PROMISED", "ACCEPTED", "SETTLED"]

@@ -34,7 +34,9 @@ def until(cluster: Cluster, condition: Callable[[], bool], ticks: int = 500) -> 
         for store in cluster.stores:
             store.sync()
         cluster.pass_time(TICK_MS)
-    raise AssertionError([(node.tombstones.waiting, node.tombstones.waits_for) for node in cluster.nodes])
+    raise AssertionError(
+        [(node.maintenance.tombstones.waiting, node.maintenance.tombstones.waits_for) for node in cluster.nodes]
+    )
 
 
 def held(cluster: Cluster, key: bytes = b"k") -> list[bytes]:

@@ -46,7 +46,7 @@ def test_a_tombstone_is_dropped_by_all_owners() -> None:
     set_and_delete(cluster)
     assert all(held(cluster))
     until(cluster, partial(gone, cluster))
-    assert first_of(cluster).tombstones.collected == 1
+    assert first_of(cluster).maintenance.tombstones.collected == 1
     assert not any(any(store.tree.roots) for store in cluster.stores)  # and from the Merkle trees
 
 
@@ -57,7 +57,7 @@ def test_a_tombstone_stays_if_an_owner_without_it_gets_the_old_value_after_the_c
     store.put(slot_of(b"k"), ROW, store.records[ROW][:8], b"")
     until(cluster, lambda: cluster.of_type(messages.Quiesce))
     store.put(slot_of(b"k"), ROW, b"", old)
-    until(cluster, lambda: first.tombstones.rounds)
+    until(cluster, lambda: first.maintenance.tombstones.rounds)
     assert old in held(cluster) and all(held(cluster))
 
 
@@ -131,11 +131,11 @@ def test_a_member_that_is_away_is_waited_for_and_named() -> None:
     idle(cluster)
     first = first_of(cluster)
     assert sum(map(bool, held(cluster))) == 3
-    assert first.tombstones.waits_for == [other.id] and first.tombstones.waiting == 1
+    assert first.maintenance.tombstones.waits_for == [other.id] and first.maintenance.tombstones.waiting == 1
     rejoin(cluster, other)
     until(cluster, partial(gone, cluster))
-    assert first.tombstones.waits_for == []
-    until(cluster, lambda: not first.tombstones.waiting)
+    assert first.maintenance.tombstones.waits_for == []
+    until(cluster, lambda: not first.maintenance.tombstones.waiting)
 
 
 def test_a_lost_member_that_came_back_does_not_delay_collection() -> None:
@@ -144,7 +144,7 @@ def test_a_lost_member_that_came_back_does_not_delay_collection() -> None:
     isolate(cluster, other)
     idle(cluster)
     answers: list[LostMember | Failure] = []
-    cluster.nodes[0].replace("n4", answers.append)
+    cluster.nodes[0].topology_requests.replace("n4", answers.append)
     until(cluster, lambda: bool(answers))
     assert isinstance(answers[0], LostMember)
     rejoin(cluster, other)
@@ -169,7 +169,7 @@ def test_an_owner_that_missed_the_delete_keeps_the_tombstone_everywhere() -> Non
     idle(cluster)
     assert all(held(cluster)), "one owner holds the value: the tombstone must outlive it"
     for node in cluster.nodes:
-        node.repair.begin()
+        node.maintenance.repair.begin()
     until(cluster, partial(gone, cluster))
 
 
@@ -229,7 +229,7 @@ def test_a_forward_that_was_given_up_is_refused(is_lost: bool) -> None:
     link = cluster.back[taker.id, target]
     for message in cluster.links[taker.id, target].read(b"".join(frames)):
         if isinstance(message, messages.Forward):
-            owner.forward_receiver._senders.clear()
+            owner.routing.forward_receiver._senders.clear()
             owner.receive(link, message)
     idle(cluster, 5)
     assert gone(cluster)
@@ -252,7 +252,7 @@ def test_a_member_that_comes_back_with_a_slower_clock_gets_the_time() -> None:
     back.put(b"k", b"refused", ALL, heard, 0)
     cluster.run()
     assert heard.outcomes[0][0] == "failed"
-    assert back.check_hello(first.hello()) is None
+    assert back.membership.handshake.check_hello(first.membership.handshake.hello()) is None
     back.put(b"k", b"again", ALL, heard, 1)
     cluster.run()
     assert heard.outcomes[1][0] == "stored"
@@ -262,7 +262,7 @@ def test_a_key_that_is_written_again_meanwhile_stays() -> None:
     cluster, heard = cluster_of(), Heard()
     set_and_delete(cluster)
     first = first_of(cluster)
-    until(cluster, lambda: first.tombstones.running)
+    until(cluster, lambda: first.maintenance.tombstones.running)
     first.put(b"k", b"again", QUORUM, heard, 0)
     cluster.run()
     idle(cluster)
@@ -331,10 +331,10 @@ def test_a_fallback_node_issues_no_dot_twice() -> None:
     rejoin(cluster, stand_in)
     settle(cluster)
     assert not cluster.stores[cluster.nodes.index(stand_in)].records[ROW]
-    assert versions.context_of(stand_in.dots.write(b"", Write(b"3"), 1)).vector[0][0] != actor
+    assert versions.context_of(stand_in.shared.dots.write(b"", Write(b"3"), 1)).vector[0][0] != actor
     less = Context([(actor, 1)], [])
-    other = cluster.by_id[owners[0]].dots.write(b"", Write(b"3", context=less), 1)
-    fresh = versions.newest(stand_in.dots.put(other, b"4", 2))
+    other = cluster.by_id[owners[0]].shared.dots.write(b"", Write(b"3", context=less), 1)
+    fresh = versions.newest(stand_in.shared.dots.put(other, b"4", 2))
     assert fresh is not None and fresh.actor != actor
 
 
@@ -420,12 +420,12 @@ def test_a_flush_ends_the_collection_of_old_records() -> None:
     set_and_delete(cluster)
     first = first_of(cluster)
     until(cluster, lambda: cluster.of_type(messages.Quiesce))
-    assert first.tombstones.running
+    assert first.maintenance.tombstones.running
     told: list[object] = []
     cluster.nodes[0].flush(told.append)
     until(cluster, lambda: bool(told))
     idle(cluster)
-    assert not first.tombstones.running
+    assert not first.maintenance.tombstones.running
     set_and_delete(cluster)
     fresh = BucketIncarnation(0, 2).row_key(b"k")
     until(cluster, lambda: not any(store.records.get(fresh) for store in cluster.stores))
@@ -448,7 +448,7 @@ def test_the_index_is_read_at_once_only_while_records_are_due(is_behind, is_away
     while len(asked) < 4:
         cluster.pass_time(2.0)
     assert all(pause_ms <= later - earlier <= pause_ms + 2 for earlier, later in pairwise(asked))
-    assert node.tombstones.behind_ms == 7_000 * is_behind
+    assert node.maintenance.tombstones.behind_ms == 7_000 * is_behind
 
 
 def test_a_node_with_long_turns_collects_as_fast_as_it_writes():
@@ -491,8 +491,8 @@ def test_many_tombstones_are_collected_in_few_rounds() -> None:
         cluster.nodes[i % 3].write(key, Write(b"v", expiry_ms=cluster.wall_ms + 1), ONE, heard, i)
     cluster.run()
     until(cluster, lambda: not any(any(store.records.values()) for store in cluster.stores))
-    assert sum(node.tombstones.collected for node in cluster.nodes) == len(keys)
-    assert all(node.tombstones.rounds <= 20 for node in cluster.nodes)
+    assert sum(node.maintenance.tombstones.collected for node in cluster.nodes) == len(keys)
+    assert all(node.maintenance.tombstones.rounds <= 20 for node in cluster.nodes)
 
 
 def expired(cluster, count):
@@ -516,7 +516,7 @@ def expired(cluster, count):
     node.store.due = due
     for store in cluster.stores[1:]:
         store.due = lambda *_: None
-    return node.tombstones
+    return node.maintenance.tombstones
 
 
 @pytest.mark.parametrize(("writes_per_s", "least", "most"), [(20, 100, 1_100), (4_000, 3_000, 3_000)])
@@ -536,7 +536,7 @@ def test_a_node_that_serves_reads_collects_in_the_time_that_they_leave(load, lea
     cluster = cluster_of()
     collector = expired(cluster, 3_000)
     for _ in range(600):
-        cluster.nodes[0]._shared.requests += 1
+        cluster.nodes[0].shared.requests += 1
         cluster.stores[0].budget.note_load(10 * load, 10)
         for store in cluster.stores:
             store.sync()
@@ -550,7 +550,7 @@ def test_removals_do_not_count_as_writes():
         cluster.stores[0].written += change
         cluster.nodes[0].timers.wake_all()
         cluster.pass_time(10)
-    assert cluster.nodes[0].tombstones._pace.portion == PAGE_NAMES_MIN
+    assert cluster.nodes[0].maintenance.tombstones._pace.portion == PAGE_NAMES_MIN
 
 
 def test_records_that_were_found_under_another_epoch_are_not_collected():
@@ -568,7 +568,7 @@ def test_records_that_were_found_under_another_epoch_are_not_collected():
 def test_retired_key_epochs_do_not_pile_up(monkeypatch):
     monkeypatch.setattr("ringwise.core.local.eviction.RETIRED_BYTES_MAX", 0)
     cluster = cluster_of()
-    dots = cluster.nodes[0].dots
+    dots = cluster.nodes[0].shared.dots
     prefix = dots.prefix
     set_and_delete(cluster)
     until(cluster, lambda: dots.prefix != prefix)
@@ -627,12 +627,12 @@ def test_a_node_is_quiescent_when_its_deletions_are_on_the_disk() -> None:
     """Otherwise a power failure would bring back a copy that it has handed over."""
     cluster, heard = cluster_of(), Heard()
     node, store = cluster.nodes[0], cluster.stores[0]
-    until(cluster, lambda: node.surplus_copies.is_quiescent)
+    until(cluster, lambda: node.maintenance.surplus_copies.is_quiescent)
     node.put(b"k", b"v", ALL, heard, 0)
     cluster.run()
     answers: list[bool] = []
     store.sync_soon = lambda: None  # type: ignore[method-assign]  # the disk is slow
-    node.rebalancing._when_quiescent(lambda: answers.append(True))
+    node.maintenance.rebalancing._when_quiescent(lambda: answers.append(True))
     for _ in range(10):
         cluster.pass_time(TICK_MS)
     assert store.synced < store.log_offset and not answers
@@ -643,7 +643,7 @@ def test_a_node_that_is_long_in_becoming_quiescent_keeps_one_question_of_each_me
     """Members give their rounds up and ask again, and each question that is kept costs time in every turn."""
     cluster, answers = cluster_of(), []
     for number in range(3):
-        cluster.nodes[0]._barrier.ask(partial(answers.append, number), cluster.nodes[1].id)
+        cluster.nodes[0].maintenance.barrier.ask(partial(answers.append, number), cluster.nodes[1].id)
         cluster.pass_time(0)
     until(cluster, lambda: bool(answers))
     assert answers == [2]
@@ -711,6 +711,6 @@ def test_a_key_that_is_written_after_the_last_check_stays():
     first.put(b"k", b"again", ALL, Heard(), 0)
     cluster.run()
     assert not cluster.of_type(messages.DropTombstones)
-    until(cluster, lambda: first.tombstones.rounds)
+    until(cluster, lambda: first.maintenance.tombstones.rounds)
     assert cluster.of_type(messages.DropTombstones)
     assert {reading.value_of(record, cluster.wall_ms) for record in held(cluster)} == {b"again"}

@@ -15,7 +15,7 @@ class Paced:
     def __init__(self, owners=3):
         node = Cluster(owners).nodes[0]
         self.store, self.now = node.store, node.now
-        self.pace = CollectionPace(node._shared)
+        self.pace = CollectionPace(node.shared)
 
     def step(self, writes=0):
         self.store.written += writes

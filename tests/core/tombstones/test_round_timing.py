@@ -30,8 +30,11 @@ class Found(Tapped):
         super().__init__(owners, replace(CONFIG, collect_after_ms=AFTER_MS, request_timeout_ms=100))
         self.until(lambda: all(node.hints.is_quiescent for node in self.nodes))
         self.first = first_of(self)
-        self.collector, self.last = self.first.tombstones, [node for node in self.nodes if node is not self.first][-1:]
-        self.tombstone = self.first.dots.write(b"", versions.Write(b"", tombstone=True), 100)
+        self.collector, self.last = (
+            self.first.maintenance.tombstones,
+            [node for node in self.nodes if node is not self.first][-1:],
+        )
+        self.tombstone = self.first.shared.dots.write(b"", versions.Write(b"", tombstone=True), 100)
         self.unfound = [ROW, *(LIVE.row_key(b"{k}%d" % number) for number in range(keys - 1))]
         for store in self.stores:
             store.due = lambda _question, then: then([], 0, NEVER)
@@ -173,13 +176,13 @@ def test_a_node_counts_its_share_of_the_tombstones_as_waiting_before_they_are_du
         set_and_delete(cluster, b"%d" % number)
         cluster.nodes[0].put(b"living %d" % number, b"v", ALL, Heard(), 0)
     cluster.run()
-    assert cluster.nodes[0].tombstones.waiting == 6 // owners
+    assert cluster.nodes[0].maintenance.tombstones.waiting == 6 // owners
 
 
 def test_an_absent_member_is_not_named_while_no_record_waits():
     cluster = Tapped(3, CONFIG)
     cluster.cut(*cluster.nodes[:2])
-    assert not cluster.nodes[0].tombstones.waits_for
+    assert not cluster.nodes[0].maintenance.tombstones.waits_for
 
 
 @pytest.mark.parametrize("state", ["unformed", "former", "member"])
@@ -202,7 +205,7 @@ def test_the_expired_fields_of_many_hashes_are_removed_in_consecutive_steps_but_
         record = b""
         for field, expiry_ms in (b"stays", 0), (b"ends", cluster.wall_ms + 1):
             change = Change(fields_set, 1 << 20, expiry_ms, [field, b"v"])
-            record = change.apply(node.dots, record, node.clock.issue(), cluster.wall_ms)
+            record = change.apply(node.shared.dots, record, node.clock.issue(), cluster.wall_ms)
         node.store.put(slot_of(key), LIVE.row_key(key), b"", record)
 
     def left():
@@ -210,10 +213,10 @@ def test_the_expired_fields_of_many_hashes_are_removed_in_consecutive_steps_but_
 
     assert left() == len(keys)
     cluster.until(lambda: left() < len(keys))
-    before, node.tombstones.suspended = left(), True
+    before, node.maintenance.tombstones.suspended = left(), True
     cluster.wait(210, 10)
     assert left() == before > 8 and node.timers.due_ms > cluster.now_ms
-    node.tombstones.suspended = False
+    node.maintenance.tombstones.suspended = False
     cluster.until(lambda: left() < before, 10, ticks=12)
     cluster.until(lambda: not left(), 1, ticks=3)
     assert all(reading.fields(held(cluster, key)[0], cluster.wall_ms) == {b"stays": b"v"} for key in keys)

@@ -28,7 +28,7 @@ class Rounds(Tapped):
         set_and_delete(self)
         self.first = first_of(self)
         self.second, self.third = (node for node in self.nodes if node is not self.first)
-        self.collector = self.first.tombstones
+        self.collector = self.first.maintenance.tombstones
         for store in self.stores:
             for number in range(keys - 1):
                 store.put(slot_of(b"k"), LIVE.row_key(b"{k}%d" % number), b"", store.records[ROW])
@@ -64,7 +64,7 @@ def test_a_round_gives_a_silent_member_up_and_names_it_until_a_later_round_succe
     collector = cluster.collector
     cluster.silence(kind)
     sent_ms = cluster.until_sent(kind).at_ms
-    patience_ms = 10 * TIMEOUT_MS + (cluster.first.disk_marks.publish_ms if kind is Quiesce else 0)
+    patience_ms = 10 * TIMEOUT_MS + (cluster.first.membership.disk_marks.publish_ms if kind is Quiesce else 0)
     cluster.until(lambda: not collector.running)
     failed_ms = cluster.now_ms
     assert 0 < failed_ms - sent_ms - patience_ms <= 40
@@ -116,7 +116,7 @@ def test_an_answer_to_an_earlier_round_counts_for_nothing():
 
 def test_a_round_waits_for_the_quiescence_of_its_own_node():
     cluster = Rounds()
-    cluster.first.jobs.start(lambda job: job.sleep(60_000))
+    cluster.first.shared.jobs.start(lambda job: job.sleep(60_000))
     cluster.until(lambda: cluster.collector.failed, 100)
     assert len(cluster.of_type(CheckTombstones, cluster.third)) == 1 and not cluster.collector.waits_for
 

@@ -38,10 +38,10 @@ class Bank(Scene):
     def lock_only_k(self, line):
         """Returns the coordinator, whose order to lock the other key is still under way."""
         self.send(coordinator := self.roles["the coordinator"], line)
-        while not any(self.node(name).participants.leases for name in self.other_owners):
+        while not any(self.node(name).across_groups.participants.leases for name in self.other_owners):
             self.hop()
         self.command("hold", f"{coordinator}>{self.other_owners}")
-        assert any(self.node(name).step_acceptor.pending_slots() for name in "abc")
+        assert any(self.node(name).steps.acceptor.pending_slots() for name in "abc")
         return coordinator
 
     def pairs_of(self, names):
@@ -49,7 +49,9 @@ class Bank(Scene):
 
     def has_work(self):
         return any(
-            node.participants.leases or node.participant_requests.open or node.step_acceptor.pending_slots()
+            node.across_groups.participants.leases
+            or node.across_groups.requests.open
+            or node.steps.acceptor.pending_slots()
             for node in self.nodes
         )
 

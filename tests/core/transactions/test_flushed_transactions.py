@@ -88,9 +88,11 @@ def test_a_late_write_stays_while_its_bucket_is_held():
     node.store.held.add(node.bucket.prefix)
     client("FLUSHDB")
     cluster.until(lambda: not row_key.startswith(node.bucket.prefix))
-    cluster.due.setdefault(node.id, []).append(partial(node.late_writes.keep, row_key, node.store.records[row_key]))
+    cluster.due.setdefault(node.id, []).append(
+        partial(node.shared.late_writes.keep, row_key, node.store.records[row_key])
+    )
     deadline_ms = cluster.now_ms + 1500
     cluster.until(lambda: cluster.now_ms > deadline_ms)
-    assert len(node.late_writes.keys) == 1
+    assert len(node.shared.late_writes.keys) == 1
     node.store.held.clear()
-    cluster.until(lambda: not node.late_writes.keys)
+    cluster.until(lambda: not node.shared.late_writes.keys)

@@ -106,7 +106,7 @@ def test_a_planted_fault_is_found(fault, load, found):
 
 
 def take(node, decision, lock):
-    node.lock_manager.take(node.id, TakeLock(1, decision, lock), lambda _reply: None)
+    node.across_groups.lock_manager.take(node.id, TakeLock(1, decision, lock), lambda _reply: None)
 
 
 def test_an_owner_grants_what_the_model_does():
@@ -114,7 +114,7 @@ def test_an_owner_grants_what_the_model_does():
     (node,) = cluster.nodes
     for number in range(1_000):
         if rng.randrange(12) < len(locks):
-            node.lock_manager.end(decision := rng.choice([*locks]))
+            node.across_groups.lock_manager.end(decision := rng.choice([*locks]))
             del locks[decision]
         else:
             names = rng.sample(range(5), rng.randint(1, 3))
@@ -123,7 +123,7 @@ def test_an_owner_grants_what_the_model_does():
         cluster.step(node)
         queue = [*locks.values()]
         expected = [any(conflicts(lock, other) for other in queue[:at]) for at, lock in enumerate(queue)]
-        assert [each.stage is QUEUED for each in node.lock_manager.entries.values()] == expected
+        assert [each.stage is QUEUED for each in node.across_groups.lock_manager.entries.values()] == expected
 
 
 def test_a_long_queue_makes_no_lock_dearer():
@@ -135,7 +135,7 @@ def test_a_long_queue_makes_no_lock_dearer():
         cluster.step(node)
         sys.setprofile(lambda *_: calls.append(1))
         take(node, b"last", GroupLock({1, 3}, {1}, False))
-        node.lock_manager.end(b"0")
+        node.across_groups.lock_manager.end(b"0")
         cluster.step(node)
         sys.setprofile(None)
         return len(calls)

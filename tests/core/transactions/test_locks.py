@@ -52,7 +52,9 @@ def scene():
 
 
 def is_idle(cluster):
-    return not any(node.lock_manager.entries or node.transactions.locking.leases for node in cluster.nodes)
+    return not any(
+        node.across_groups.lock_manager.entries or node.transactions.locking.leases for node in cluster.nodes
+    )
 
 
 @pytest.mark.parametrize("name", "abd")

@@ -69,7 +69,7 @@ def test_very_many_groups_take_several_frames(scene):
     output = scene.command("b>", script(COUNT_ALL, *keys)) + scene.command("tick", "100")
     assert {*messages(output)} == {*TWO_ROUND_TRIPS, "b>a Write"} and output.count("b>a LockGroups") == 4
     assert scene.command("c>", "EXISTS", *keys)[-1] == "c< 450"
-    assert not any(node.step_acceptor.pending_slots() or node.granter.names for node in scene.nodes)
+    assert not any(node.steps.acceptor.pending_slots() or node.replication.granter.names for node in scene.nodes)
 
 
 def test_calls_of_one_script_commit_together(scene):
@@ -116,7 +116,7 @@ def test_a_voter_that_is_asked_again_for_the_decision_gets_the_changes(monkeypat
         return StepVote(message.id, BEHIND)
 
     scene = Scene(3, FAST)
-    monkeypatch.setattr(scene.node("a").step_acceptor, "_vote_on_all", is_behind_once)
+    monkeypatch.setattr(scene.node("a").steps.acceptor, "_vote_on_all", is_behind_once)
     scene.command("hold", "b>c")
     assert not scene.command("b>", "MULTI; SET x 1; SET y 1; EXEC") + scene.command("tick", 3 * FAST.hedge_ms)
     assert scene.command("deliver", "a>b") == ["b< [OK, OK]"]
@@ -272,7 +272,9 @@ def test_a_lock_without_changes_that_ends_early_aborts_its_transaction():
     bank.command("a>", "PEXPIRE k 10")
     bank.command("tick", 20)
     coordinator = bank.lock_only_k(bank.line(source))
-    bank.command("cut", f"{coordinator}>" + next(name for name in "abc" if bank.node(name).participants.leases))
+    bank.command(
+        "cut", f"{coordinator}>" + next(name for name in "abc" if bank.node(name).across_groups.participants.leases)
+    )
     bank.command("tick", 10)
     assert bank.command("a>", bank.line(ONE_MORE)) == ["a< 0"]
     assert bank.command("deliver") + bank.command("tick", 200) == [f"{coordinator}< 1"]
@@ -286,7 +288,7 @@ def test_its_events_follow_those_of_a_write_that_it_has_seen():
     bank.command("tick", 200)
     source = "redis.call('INCR', KEYS[2]) return redis.call('DEL', 'k')"
     bank.send(bank.roles["the coordinator"], script(source, "{k}x", bank.other))
-    while not bank.node("a").participants.leases:
+    while not bank.node("a").across_groups.participants.leases:
         bank.hop()
     bank.do_hold("bc>a")
     for line in ("a> SET k 7", "deliver", "tick 50"):
@@ -304,6 +306,6 @@ def test_the_lock_of_a_contended_group_ends_when_that_one_is_stored(order):
         bank.hop()
     while node.transactions.locking.leases:
         bank.hop()
-    assert not any(bank.node(each).step_acceptor.pending_slots() for each in "abc")
-    assert any(bank.node(each).step_acceptor.pending_slots() for each in bank.other_owners)
+    assert not any(bank.node(each).steps.acceptor.pending_slots() for each in "abc")
+    assert any(bank.node(each).steps.acceptor.pending_slots() for each in bank.other_owners)
     assert bank.command("deliver") == [f"{name}< {[101, 1][::order]}"]

@@ -47,11 +47,11 @@ class Orders(Wiretap):
     def run_part(self, *lines, leaseholder="a", bucket="0", level="strong", avoided=(), repairs=False):
         """Begins the participant, and runs these commands on the leaseholder's records."""
         self.leaseholder = self.node(leaseholder)
-        self.shared = self.leaseholder.participants._shared
+        self.shared = self.leaseholder.across_groups.participants._shared
         self.bucket = self.leaseholder.buckets.find(bucket)
         counts = {self.ids[name]: count for name, count in dict(avoided).items()}
         terms = Terms(self.bucket.prefix, level.encode(), counts, repairs, 0, self.wall_ms)
-        self.participant = self.leaseholder.participants.begin(b"attempt", self.bucket, terms)
+        self.participant = self.leaseholder.across_groups.participants.begin(b"attempt", self.bucket, terms)
         commands = [tuple(line.encode().split()) for line in lines]
         items = [(words[1], (LINE_2, words), 0) for words in commands]
         assert self.serve(Order([words[1] for words in commands], items)) is Report
@@ -162,7 +162,7 @@ def test_nothing_is_accepted_for_a_slot_that_moves_while_its_record_is_loaded_ag
     scene.order(CHECK)
     assert scene.after("unload a", "deliver") is None
     assert scene.after(f"change {SLOT}", "load a") is Busy
-    assert not scene.leaseholder.step_acceptor.pending_slots()
+    assert not scene.leaseholder.steps.acceptor.pending_slots()
 
 
 @pytest.mark.parametrize(("level", "scope"), [("strong", EVERYWHERE), ("each_quorum", EACH)])
@@ -191,7 +191,7 @@ def test_a_write_to_a_group_that_the_voter_has_already_checked_is_a_conflict(wri
     scene.play("stall b>a StepVote")
     assert scene.order(CHECK) is None
     assert scene.after(write, "tick 20", "deliver") is Conflict
-    assert not scene.leaseholder.step_acceptor.checks
+    assert not scene.leaseholder.steps.acceptor.checks
 
 
 @pytest.mark.parametrize(("command", "outcome"), [("INCR", Conflict), ("GET", Report)])
@@ -337,9 +337,9 @@ def test_many_groups_are_locked_and_released_in_portions():
     scene.order(CHECK)
     assert [len(each.groups) for each in scene.asked()] == [KEYS_AT_ONCE, KEYS_AT_ONCE, 1]
     scene.participant.end(is_settled=True)
-    assert len(scene.leaseholder.granter.names) == KEYS_AT_ONCE
+    assert len(scene.leaseholder.replication.granter.names) == KEYS_AT_ONCE
     scene.play("tick 20")
-    assert not any(node.granter.names for node in scene.nodes)
+    assert not any(node.replication.granter.names for node in scene.nodes)
 
 
 def test_a_single_owner_pauses_between_the_portions(monkeypatch):
@@ -377,10 +377,10 @@ def promised_copy():
 def test_a_copy_is_compared_twice_and_then_accepted_by_the_leaseholder_first():
     scene = promised_copy()
     assert scene.intents() == [False, False] and scene.participant.frames()
-    assert not any(node.step_acceptor.pending_slots() for node in scene.nodes)
+    assert not any(node.steps.acceptor.pending_slots() for node in scene.nodes)
     scene.play("stall b>a StepVote")
     assert scene.order(PLACE) is None
-    assert all(scene.node(name).step_acceptor.pending_slots() for name in "ab")
+    assert all(scene.node(name).steps.acceptor.pending_slots() for name in "ab")
     assert scene.after("deliver") is Report
     assert scene.play("show") == ["a: 1", "b: 1", "c: 1"]
 

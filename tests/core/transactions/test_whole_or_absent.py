@@ -3,7 +3,7 @@
 import pytest
 from tests.core.transactions.bank import FAULTS, Owned, PartlyOwned, problems
 
-from ringwise.core import node as node_module
+from ringwise.core.layers import steps
 from ringwise.core.transactions import participants
 from ringwise.core.transactions.deciding import Decision
 from ringwise.core.transactions.participant import Participant
@@ -32,8 +32,8 @@ def decides(commits):
 
 
 PLANTED = {
-    "the next holder finishes every intent": ("a holder", "dies", node_module, "resolve", decides(True)),
-    "the next holder drops every intent": ("the other holder", "dies", node_module, "resolve", decides(False)),
+    "the next holder finishes every intent": ("a holder", "dies", steps, "resolve", decides(True)),
+    "the next holder drops every intent": ("the other holder", "dies", steps, "resolve", decides(False)),
     "a part aborts when its coordinator is silent": (
         "the coordinator",
         "is paused",

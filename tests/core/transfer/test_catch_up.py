@@ -64,10 +64,10 @@ class Gap(Tapped):
         self.peer.store.put(SLOT, row_key, None, self.new)
 
     def bring(self, row_key=ROW, **options):
-        self.node.catch_up.bring(self.peer.id, SLOT, row_key, self.results.append, **options)
+        self.node.transfer.catch_up.bring(self.peer.id, SLOT, row_key, self.results.append, **options)
 
     def fetch(self):
-        self.node.catch_up.fetch(self.peer.id, SLOT, ROW, self.old, self.results.append)
+        self.node.transfer.catch_up.fetch(self.peer.id, SLOT, ROW, self.old, self.results.append)
 
     def result(self):
         """Returns the number of members in the next result, or None if there is no state."""
@@ -107,7 +107,7 @@ class Gap(Tapped):
         return staged
 
     def join(self):
-        self.node.catch_up.join(SLOT, ROW, encoded(self.new), self.results.append)
+        self.node.transfer.catch_up.join(SLOT, ROW, encoded(self.new), self.results.append)
 
     def hold_worker(self):
         """The node's worker stands still. Returns a function that lets it go on."""
@@ -130,10 +130,10 @@ def test_callers_share_a_question_and_only_an_owner_stores_the_result(way):
     assert (gap.result(), gap.result(), gap.stored) == (OLD + NEW, OLD + NEW, OLD)
     gap.bring()
     gap.bring()
-    assert not gap.node.jobs.is_quiescent
+    assert not gap.node.shared.jobs.is_quiescent
     assert gap.result() == gap.result() == gap.stored == OLD + NEW
     assert gap.reads == 2 and bool(gap.of_type(Fetch)) == (way != "frame")
-    assert gap.node.jobs.is_quiescent and not gap.node.peers.awaits_answers and not gap.results
+    assert gap.node.shared.jobs.is_quiescent and not gap.node.peers.awaits_answers and not gap.results
     gap.bring()
     assert gap.result() == OLD + NEW
 
@@ -196,7 +196,7 @@ def test_a_record_is_loaded_before_the_question():
 def test_a_node_without_a_copy_asks_for_pages_at_once_and_follows_the_peers_clock():
     gap = Gap("mirror")
     stamp = gap.peer.clock.issue() + (1_000 << 16)
-    gap.peer.store.put(SLOT, ROW, None, AddMembers([b"x"], 1 << 20).apply(gap.peer.dots, gap.new, stamp, 0))
+    gap.peer.store.put(SLOT, ROW, None, AddMembers([b"x"], 1 << 20).apply(gap.peer.shared.dots, gap.new, stamp, 0))
     gap.node.store.put(SLOT, ROW, None, b"")
     gap.bring()
     assert gap.result() == OLD + NEW + 1 and not gap.reads and gap.node.clock.last >= stamp
@@ -225,7 +225,7 @@ def test_a_peer_that_fails_ends_the_question(way, kind, fault):
         gap.cut(gap.node, gap.peer)
     assert (gap.result(), gap.stored) == (None, OLD)
     assert gap.now_ms - began_ms < (2.5 if fault == "silent" else 0.5) * TIMEOUT_MS
-    assert not gap.node.catch_up.is_copying(ROW)
+    assert not gap.node.transfer.catch_up.is_copying(ROW)
 
 
 @pytest.mark.parametrize("way", ["supplement", "mirror"])
@@ -297,9 +297,11 @@ def test_four_keys_are_copied_at_once_and_a_reader_does_not_wait_for_them():
     gap.run()
     gap.wait(TIMEOUT_MS / 4 - 10, 10)
     assert {each.message.row_key for each in gap.of_type(Fetch)} == {*row_keys[:4]}
-    assert not any(map(gap.node.catch_up.is_copying, row_keys))
+    assert not any(map(gap.node.transfer.catch_up.is_copying, row_keys))
     gap.wait(10, 10)
-    assert all(map(gap.node.catch_up.is_copying, row_keys)) and not gap.node.catch_up.is_copying(ROW + b"other")
+    assert all(map(gap.node.transfer.catch_up.is_copying, row_keys)) and not gap.node.transfer.catch_up.is_copying(
+        ROW + b"other"
+    )
     gap.sent.clear()
     gap.fetch()
     gap.until(lambda: gap.of_type(Fetch))
@@ -309,11 +311,11 @@ def test_four_keys_are_copied_at_once_and_a_reader_does_not_wait_for_them():
 
 def test_a_node_that_copies_a_collection_takes_only_so_many_changes_beyond_the_gap(monkeypatch):
     gap = Gap("mirror")
-    catch_up = gap.node.catch_up
-    missed = AddMembers([b"missed"], 1 << 20).apply(gap.peer.dots, gap.new, 100, 0)
+    catch_up = gap.node.transfer.catch_up
+    missed = AddMembers([b"missed"], 1 << 20).apply(gap.peer.shared.dots, gap.new, 100, 0)
     delta = (
         AddMembers([b"last"], 1 << 20)
-        .apply(gap.peer.dots, missed, 100, 0)
+        .apply(gap.peer.shared.dots, missed, 100, 0)
         .revisions.missed_by(missed.progress)[0]
         .delta
     )
@@ -343,7 +345,7 @@ def test_a_mirror_ends_early_if_the_record_has_got_ahead_of_it():
 
 def test_a_mirror_takes_the_record_of_a_peer_that_has_deleted_the_collection_meanwhile():
     gap = Gap("mirror")
-    deleted = gap.peer.dots.write(gap.new, versions.Write(b"", tombstone=True), gap.peer.clock.issue())
+    deleted = gap.peer.shared.dots.write(gap.new, versions.Write(b"", tombstone=True), gap.peer.clock.issue())
     gap.change_next(Fetch, lambda fetch: gap.peer.store.put(SLOT, ROW, None, deleted) or fetch)
     gap.bring()
     assert gap.result() == gap.stored == 0 and gap.node.store.records[ROW][CHECKSUM] == deleted[CHECKSUM]
@@ -372,7 +374,7 @@ def test_a_delta_is_merged_without_a_worker_and_logged_as_it_came():
 def test_a_string_comes_in_one_frame_if_the_caller_knows_of_it(is_string):
     gap = Gap("frame")
     gap.node.store.put(SLOT, ROW, None, b"")
-    gap.peer.store.put(SLOT, ROW, None, string := gap.peer.dots.put(b"", b"value", 100))
+    gap.peer.store.put(SLOT, ROW, None, string := gap.peer.shared.dots.put(b"", b"value", 100))
     gap.hold_worker()
     gap.bring(is_string=is_string)
     gap.run()
@@ -392,7 +394,7 @@ def test_a_node_gets_no_record_of_a_key_that_nobody_has_or_that_it_does_not_stor
 @pytest.mark.parametrize("peer_waits", [False, True])
 def test_an_ordinary_write_does_not_bring_the_promise_of_a_register(peer_waits):
     gap = Gap("frame")
-    state = gap.peer.dots.put(b"", b"value", 100)
+    state = gap.peer.shared.dots.put(b"", b"value", 100)
     promised = register.decode(state)._replace(promised=b"\1" * len(register.decode(state).promised)).encode()
     gap.node.store.put(SLOT, ROW, None, b"")
     gap.peer.store.put(SLOT, ROW, None, promised)
@@ -430,7 +432,7 @@ def test_a_join_takes_the_writes_that_come_meanwhile_unless_it_never_catches_up(
 
     def write():
         names.append(b"mine-%d" % len(names))
-        record = AddMembers(names[-1:], 1 << 20).apply(gap.node.dots, store.records[ROW], 100, 0)
+        record = AddMembers(names[-1:], 1 << 20).apply(gap.node.shared.dots, store.records[ROW], 100, 0)
         if writes == "forgotten":
             record.revisions = Revisions()
         store.put(SLOT, ROW, None, record)
@@ -456,23 +458,23 @@ def test_the_transfers_of_a_key_run_one_after_another_and_go_on_from_the_one_bef
 def test_a_whole_record_that_may_end_many_members_is_joined_in_parts(monkeypatch):
     monkeypatch.setattr(long_join, "may_be_long", lambda *_: True)
     gap = Gap("mirror")
-    gap.peer.store.put(SLOT, ROW, None, gap.peer.dots.write(gap.new, versions.Write(b"", tombstone=True), 200))
+    gap.peer.store.put(SLOT, ROW, None, gap.peer.shared.dots.write(gap.new, versions.Write(b"", tombstone=True), 200))
     gap.fetch()
     assert (gap.result(), gap.stored) == (0, OLD)
     gap.bring(peer_waits=True)
     gap.bring()
     assert (gap.result(), gap.result(), gap.stored) == (None, 0, 0)
     reconciliation.FROM_BYTES = 1 << 20
-    assert not gap.node.catch_up.is_long_join(ROW, gap.old, gap.new)
+    assert not gap.node.transfer.catch_up.is_long_join(ROW, gap.old, gap.new)
 
 
 def test_a_purge_drops_a_replaced_type_and_a_peer_waits_a_little_for_its_pages(monkeypatch):
     monkeypatch.setattr(sifting, "PURGED_FROM_BYTES", 0)
     gap = Gap("mirror")
     reconciliation.FROM_BYTES = head.INLINE_BYTES_MAX = 0  # `small_trees` restores them.
-    hidden = SetFields([(b"%d" % at, bytes(5)) for at in range(300)], 0).apply(gap.peer.dots, b"", 200, 0)
-    record = versions.merge(hidden, AddMembers([b"newer"], 1 << 20).apply(gap.node.dots, gap.old, 300, 0))
-    record = AddMembers([b"newest"], 1 << 20).apply(gap.node.dots, record, 400, 0)
+    hidden = SetFields([(b"%d" % at, bytes(5)) for at in range(300)], 0).apply(gap.peer.shared.dots, b"", 200, 0)
+    record = versions.merge(hidden, AddMembers([b"newer"], 1 << 20).apply(gap.node.shared.dots, gap.old, 300, 0))
+    record = AddMembers([b"newest"], 1 << 20).apply(gap.node.shared.dots, record, 400, 0)
     gap.node.store.put(SLOT, ROW, None, record)
     assert replaced_types(record)
     gap.taps[Fetch] = dropped
@@ -481,7 +483,7 @@ def test_a_purge_drops_a_replaced_type_and_a_peer_waits_a_little_for_its_pages(m
     gap.run()
     assert gap.result() is None and gap.now_ms - began_ms == TIMEOUT_MS / 4
     gap.cut(gap.node, gap.peer)
-    gap.node.catch_up.purge(SLOT, ROW, gap.wall_ms, gap.results.append)
+    gap.node.transfer.catch_up.purge(SLOT, ROW, gap.wall_ms, gap.results.append)
     assert gap.result() == OLD + 2 and not replaced_types(gap.node.store.records[ROW])
 
 
@@ -524,4 +526,4 @@ def test_a_mistake_in_a_merge_is_not_taken_for_a_failed_peer():
 
 def test_a_record_that_ends_no_members_needs_no_long_join():
     gap = Gap("mirror")
-    assert not gap.node.catch_up.is_long_join(ROW, gap.new, encoded(gap.old))
+    assert not gap.node.transfer.catch_up.is_long_join(ROW, gap.new, encoded(gap.old))

@@ -61,40 +61,40 @@ def test_the_mirror_of_a_second_peer_begins_with_that_of_the_first(is_stored):
     cluster = Behind()
     for peer in cluster.peers:
         if is_stored:
-            cluster.node.catch_up.bring(peer.id, SLOT, ROW, cluster.results.append)
+            cluster.node.transfer.catch_up.bring(peer.id, SLOT, ROW, cluster.results.append)
         else:
-            cluster.node.catch_up.fetch(peer.id, SLOT, ROW, cluster.old, cluster.results.append)
+            cluster.node.transfer.catch_up.fetch(peer.id, SLOT, ROW, cluster.old, cluster.results.append)
     assert cluster.has_results(2)
     assert cluster.questions_to(cluster.peers[0]) > cluster.questions_to(cluster.peers[1]) == 1
 
 
 def test_a_mirror_begins_with_a_staged_copy_that_the_record_has_not_seen():
     cluster = Behind()
-    cluster.node.catch_up.staged.next_body = lambda _row_key, _record: cluster.new
-    cluster.node.catch_up.bring(cluster.peers[0].id, SLOT, ROW, cluster.results.append)
+    cluster.node.transfer.catch_up.staged.next_body = lambda _row_key, _record: cluster.new
+    cluster.node.transfer.catch_up.bring(cluster.peers[0].id, SLOT, ROW, cluster.results.append)
     assert cluster.has_results(1) and cluster.questions_to(cluster.peers[0]) == 1
 
 
 def test_a_patch_of_a_large_string_comes_in_one_frame_and_is_merged_without_a_worker():
     cluster, works = Behind(), []
     node, peer = cluster.node, cluster.peers[0]
-    plain = peer.dots.put(b"", bytes(LONG_BYTES), 100)
+    plain = peer.shared.dots.put(b"", bytes(LONG_BYTES), 100)
     head, pages = large_string.to_keep_value(plain)
     old = large_string.create(head, pages)
-    later_head, _ = large_string.to_keep_value(peer.dots.put(plain, bytes(LONG_BYTES), 200))
+    later_head, _ = large_string.to_keep_value(peer.shared.dots.put(plain, bytes(LONG_BYTES), 200))
     cluster.new = large_string.with_head(old, later_head, pages)
     node.store.put(SLOT, ROW, None, old)
     peer.store.put(SLOT, ROW, None, cluster.new)
     compute = node.store.compute
     node.store.compute = lambda *given: (works.append(given), compute(*given))
-    node.catch_up.bring(peer.id, SLOT, ROW, cluster.results.append)
+    node.transfer.catch_up.bring(peer.id, SLOT, ROW, cluster.results.append)
     assert cluster.has_results(1) and not cluster.of_type(Fetch) and not works
 
 
 def test_changes_of_which_only_the_dots_are_known_count_towards_the_backlog(monkeypatch):
     monkeypatch.setattr("ringwise.core.transfer.catch_up.BACKLOG_DOTS_MAX", 0)
     cluster = Behind()
-    catch_up, gapped = cluster.node.catch_up, added(b"", b"old", 20)
+    catch_up, gapped = cluster.node.transfer.catch_up, added(b"", b"old", 20)
     gapped.progress = structs.replace(gapped.progress, missing=frozenset(gapped.progress.vector.items()))
     cluster.taps[Fetch] = dropped
     catch_up.bring(cluster.peers[0].id, SLOT, ROW, cluster.results.append)
@@ -104,7 +104,7 @@ def test_changes_of_which_only_the_dots_are_known_count_towards_the_backlog(monk
 
 def test_running_transfers_divide_the_memory():
     node, shares = Tapped(1, CONFIG).nodes[0], []
-    queue = TransferQueue(node._shared)
+    queue = TransferQueue(node.shared)
 
     def transfer(job):
         with queue.permit(job, ROW + bytes(len(shares)), is_stored=True):
@@ -112,5 +112,5 @@ def test_running_transfers_divide_the_memory():
             job.sleep(10)
 
     for _ in range(2):
-        node.jobs.start(transfer)
+        node.shared.jobs.start(transfer)
     assert shares == [CONFIG.memtable_bytes, CONFIG.memtable_bytes // 2]

@@ -39,7 +39,7 @@ class Copier(Tapped):
         self.outcomes = []
 
     def start_copy(self, level=QUORUM, content=MEMBERS):
-        self.a.copying.stage(self.a.bucket, b"k", content, level, self.outcomes.append)
+        self.a.transfer.copying.stage(self.a.bucket, b"k", content, level, self.outcomes.append)
 
     def outcome(self):
         self.until(lambda: self.outcomes)
@@ -128,7 +128,7 @@ def test_a_copy_begins_only_if_enough_owners_are_up():
 def test_owners_in_another_data_centre_get_no_parts():
     cluster = Tapped(4, datacenters=("east", "west"))
     node, outcomes = cluster.nodes[0], []
-    node.copying.stage(node.bucket, b"k", MEMBERS, LOCAL_STRONG, outcomes.append)
+    node.transfer.copying.stage(node.bucket, b"k", MEMBERS, LOCAL_STRONG, outcomes.append)
     cluster.until(lambda: outcomes)
     assert outcomes[0].size == COUNT
     assert node.topology.distant.isdisjoint(each.to.id for each in cluster.of_type(StageChunk))
@@ -166,7 +166,7 @@ def test_a_step_copies_again_while_its_sources_change_but_not_for_ever():
     node = cluster.a
 
     def run(sources):
-        return node.copying.stage_in_step(command, sources, node.bucket, b"k", MEMBERS)
+        return node.transfer.copying.stage_in_step(command, sources, node.bucket, b"k", MEMBERS)
 
     for attempt in range(ATTEMPTS_MAX):
         unstaged = run(attempt)
@@ -176,7 +176,7 @@ def test_a_step_copies_again_while_its_sources_change_but_not_for_ever():
         assert run(attempt).size == COUNT
     assert isinstance(run("changed"), Busy)
     cluster.wait((KEPT_TIMEOUTS - 1) * TIMEOUT_MS, TIMEOUT_MS)
-    assert isinstance(run("changed"), Busy) and node.long_steps.any_since_ms(0) == 0
+    assert isinstance(run("changed"), Busy) and node.shared.long_steps.any_since_ms(0) == 0
     cluster.wait(2 * TIMEOUT_MS)
     assert run("changed").is_first
 
@@ -187,12 +187,12 @@ def test_a_copy_is_not_lost_while_an_owner_is_silent():
     cluster.outcome()
     node, stub = cluster.a, collection_sync.stub(next(iter(cluster.a.bucket.staged.values())))
     other = node.bucket.slot_of(b"other"), node.bucket.row_key(b"other")
-    node.copying.ask_if_lost(*other, stub, cluster.outcomes.append)
+    node.transfer.copying.ask_if_lost(*other, stub, cluster.outcomes.append)
     assert cluster.outcome() is True
     cluster.taps[StagedReply] = dropped
-    node.copying.ask_if_lost(*other, stub, cluster.outcomes.append)
+    node.transfer.copying.ask_if_lost(*other, stub, cluster.outcomes.append)
     began_ms = cluster.now_ms
     assert cluster.outcome() is False and cluster.now_ms == began_ms + TIMEOUT_MS / 2
     node.topology.former = dict.fromkeys([cluster.b.id, cluster.c.id])
-    node.copying.ask_if_lost(*other, stub, cluster.outcomes.append)
+    node.transfer.copying.ask_if_lost(*other, stub, cluster.outcomes.append)
     assert cluster.outcomes == [True]

@@ -179,7 +179,7 @@ def test_impossible_buckets_are_refused(rules: BucketRules) -> None:
 
 def decide(cluster: Cluster, change: Change) -> Document | Failure:
     results: list[Document | Failure] = []
-    cluster.nodes[0].change_buckets(change, results.append)
+    cluster.nodes[0].topology_requests.change_buckets(change, results.append)
     until(cluster, lambda: bool(results))
     return results[0]
 
@@ -198,7 +198,9 @@ def answer_to(cluster: Cluster, request: Callable[..., None]) -> Failure | None:
 
 
 def send(cluster: Cluster, data: bytes, offset: int = 0) -> Failure | None:
-    return answer_to(cluster, partial(cluster.nodes[0].restore.take_piece, "b", b"stream", offset, len(data), data))
+    return answer_to(
+        cluster, partial(cluster.nodes[0].transfer.restore.take_piece, "b", b"stream", offset, len(data), data)
+    )
 
 
 def batch_of(*rows: tuple[bytes, bytes], slot: int | None = None) -> bytes:
@@ -221,7 +223,7 @@ def test_a_stream_takes_no_batch_that_is_damaged_misplaced_or_out_of_turn() -> N
     assert not cluster.stores[0].records
     assert send(cluster, batch) is None and send(cluster, batch_of((ROW, NEW)), len(batch)) is None
     assert cluster.stores[0].records == {ROW: NEW}
-    end_early = partial(cluster.nodes[0].restore.end_task, "b", b"stream", len(batch), TaskNote(b"task", 1, 1))
+    end_early = partial(cluster.nodes[0].transfer.restore.end_task, "b", b"stream", len(batch), TaskNote(b"task", 1, 1))
     assert "lacks earlier batches" in str(answer_to(cluster, end_early))
 
 

@@ -42,7 +42,7 @@ def restored(snapshots, line):
 def pause(scene):
     idle = []
     for node in scene.nodes:
-        node.step_pause.begin(lambda: idle.append(True))
+        node.steps.keys.pause.begin(lambda: idle.append(True))
     scene.until(lambda: len(idle) == len(scene.nodes))
 
 
@@ -58,7 +58,7 @@ def back_up_around_two_transfers():
     snapshots = [*early, snapshot_of(scene.node("c"))]
     replies += scene.command("tick", "3000")  # past all deadlines
     for node in scene.nodes:
-        node.step_pause.end()
+        node.steps.keys.pause.end()
     assert replies + scene.command("tick", "10") == ["a< OK"] * 2
     return restored(snapshots, f"MGET {ACCOUNTS}")
 
@@ -73,7 +73,7 @@ def test_the_pause_waits_for_a_step_that_writes_and_not_for_reads():
     scene, idle = Scene(3, FAST), []
     scene.command("drop", "a>*", "AcceptStep")
     scene.command("a>", "MSET {k}a 1 {k}b 1")
-    scene.node("a").step_pause.begin(lambda: idle.append(True))
+    scene.node("a").steps.keys.pause.begin(lambda: idle.append(True))
     assert scene.command("a>", "MGET {x}a {x}b") == ["a< [nil, nil]"] and not idle
     assert scene.command("cut", "a") == ["a< -UNKNOWN"] and idle
 
@@ -143,7 +143,7 @@ def test_the_total_of_a_bank_is_right_whenever_links_break_and_snapshots_are_mad
         snapshots.append(snapshot_of(node))
         go_on(200)
     for node in cluster.nodes:
-        node.step_pause.end()
+        node.steps.keys.pause.end()
     assert len(cluster.finish(clients)) > 4
     assert sum(map(int, restored(snapshots, f"MGET {ACCOUNTS}"))) == 0
 

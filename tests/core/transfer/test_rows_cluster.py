@@ -361,7 +361,7 @@ def test_pages_are_of_one_state_while_changes_go_on(scene: Scene, monkeypatch: p
     change(100)  # so that no earlier supplement will do
     compute = store.compute
     monkeypatch.setattr(store, "compute", lambda *job: asked.append((store.records[ROW].state(), job)))
-    reader.catch_up.fetch(owner.id, slot_of(b"k"), ROW, b"", fetched.append)
+    reader.transfer.catch_up.fetch(owner.id, slot_of(b"k"), ROW, b"", fetched.append)
     scene.run()
     change(0)
     ((state, job),) = asked

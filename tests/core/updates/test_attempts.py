@@ -165,7 +165,7 @@ def test_a_kept_lease_that_is_wanted_in_the_turn_of_a_step_is_released_first(kep
 
 def test_a_kept_lease_that_ends_in_the_turn_of_a_step_is_asked_for_again(kept):
     kept.send_in_one_turn("a", ["SELECT 1; INCR n"])
-    (queue,) = kept.node("a").updates.leaseholder.by_name.values()
+    (queue,) = kept.node("a").steps.updates.leaseholder.by_name.values()
     queue.lease.lapse()
     assert play(kept, "trace Granted") == ["b>a Granted", "a< 2"]
 

@@ -16,7 +16,7 @@ def measure(site, spaces, volume=b""):
     """Unless a volume is given, each node has its own."""
     for node, space in zip(site.nodes, spaces, strict=True):
         site.begin(node)
-        node.disks.measured(volume or node.id, space)
+        node.keyspace.disks.measured(volume or node.id, space)
         site.step(node)
     site.wait(50)
 
@@ -144,7 +144,7 @@ def test_a_disk_is_not_full_while_a_member_on_it_has_flushed_data_to_erase(site)
     def measure_shared(can_free):
         for node in site.nodes:
             site.begin(node)
-            node.disks.measured(b"shared", SPACES[FULL], can_free and node is site.nodes[0])
+            node.keyspace.disks.measured(b"shared", SPACES[FULL], can_free and node is site.nodes[0])
             site.step(node)
             site.wait(50)
 

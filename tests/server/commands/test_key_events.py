@@ -31,7 +31,7 @@ def test_the_setting_holds_on_all_nodes_and_selects_classes_and_channels():
     client(f"CONFIG SET {SETTING} E; RPUSH k x")
     rest(cluster)
     assert listener.messages() == [("__keyevent@2__:rpush", "k")]
-    assert all(node.routes.run == node.updates.run for node in cluster.nodes)
+    assert all(node.routes.run == node.steps.updates.run for node in cluster.nodes)
 
 
 @pytest.mark.parametrize("seed", range(2))

@@ -154,7 +154,7 @@ def test_a_flood_of_messages_does_not_keep_a_subscriber_from_its_commands():
     (client,) = connections(1)
     client.run("SUBSCRIBE", "a")
     for _ in range(2_000):
-        client.node.publish(b"a", b"x")
+        client.node.pubsub.publish(b"a", b"x")
     client.session.receive(pipeline("PING", "RESET"))
     assert not client.session.client.subscriber.topics
 

@@ -100,7 +100,7 @@ def test_a_step_on_a_group_follows_a_forwarded_set_while_events_end(cluster):
     cluster.until(lambda: not node.pubsub.may_hear("0"))
     cluster.frozen.add(first.id)
     cluster.client(node).start(says("SET {k}b 1"))
-    cluster.until(lambda: node.bucket in node._audience.ending)
+    cluster.until(lambda: node.bucket in node.routing.audience.ending)
     client = cluster.client(node).start(says(AFTER_SET))
     rest(cluster, 100)
     cluster.frozen.clear()

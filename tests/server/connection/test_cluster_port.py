@@ -204,7 +204,7 @@ def test_role_says_master_and_changes_nothing(kind, before):
 
 def test_only_the_host_that_has_just_asked_for_a_replica_as_ruby_does_finds_one():
     node, clients = node_of(1), Clients()
-    node.sentinel.ask = lambda done: done(ALL[2])
+    node.services.sentinel.ask = lambda done: done(ALL[2])
     (fields,) = unnamed(node, clients, Session)("SENTINEL replicas ringwise")
     assert int(fields[fields.index(b"port") + 1]) == node.member.cluster_port
     ruby = unnamed(node, clients)
@@ -218,7 +218,7 @@ def test_only_the_host_that_has_just_asked_for_a_replica_as_ruby_does_finds_one(
 
 def test_a_node_that_is_not_ready_lets_ruby_ask_the_next_one():
     node = node_of(1, down=(0, 2))
-    node.sentinel.ask = lambda done: done(ALL[0])
+    node.services.sentinel.ask = lambda done: done(ALL[0])
     assert unnamed(node, Clients(), Session)("SENTINEL replicas ringwise") == []
 
 

@@ -42,7 +42,7 @@ class Site(Cluster):
 
     def _node(self, member, topology, store):
         node = super()._node(member, topology, store)
-        node.named_slots.start(
+        node.keyspace.named_slots.start(
             self.files.get(member.id),
             lambda data: self.files.update({member.id: data}),
             lambda reason: self.warnings.append(str(reason)),
@@ -101,7 +101,7 @@ class Site(Cluster):
         self.ask_to_join(self.start_empty(number, member(number)), self.nodes[0])
 
     def set_weight(self, number, weight):
-        self.nodes[0].set_weight(f"n{number + 1}", weight, lambda _: None)
+        self.nodes[0].topology_requests.set_weight(f"n{number + 1}", weight, lambda _: None)
         self.pass_time(10)
         settle(self)
 

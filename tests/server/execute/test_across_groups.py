@@ -57,7 +57,9 @@ def watched_transfers(rng, times):
 def is_clean(cluster):
     cluster.run()
     return not any(
-        node.participant_requests.open or node.participants.leases or node.step_acceptor.pending_slots()
+        node.across_groups.requests.open
+        or node.across_groups.participants.leases
+        or node.steps.acceptor.pending_slots()
         for node in cluster.nodes
     )
 

@@ -149,7 +149,7 @@ def test_each_type_is_copied_and_renamed_through_any_node(kind):
             reply = cluster.ask(line.replace("$", "$a"))
             assert isinstance(reply, (list, int)) or reply[0] != "-"
             assert cluster.ask(line.replace("$", "$c")) == reply
-    cluster.until(lambda: not any(node.copying.local._copies for node in cluster.nodes))
+    cluster.until(lambda: not any(node.transfer.copying.local._copies for node in cluster.nodes))
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -265,7 +265,7 @@ def test_a_rename_whose_coordinator_dies_follows_its_placement(monkeypatch, cut,
         cluster.client().start(says("RENAME a b"))
         cluster.until(lambda: ended)
     for node in cluster.nodes if are_bodies_lost else ():
-        node.copying.local._copies.clear()
+        node.transfer.copying.local._copies.clear()
     assert cluster.ask("WATCH w;MULTI;ZCARD a;ZCARD b;EXEC") == lengths
 
 
@@ -386,7 +386,7 @@ def test_a_collection_that_is_renamed_to_and_fro_among_writes_equals_one_that_st
         change_both(target, 4)
         assert cluster.ask(read.replace("$", target)) == cluster.ask(read.replace("$", "$stays"))
     assert len(builds) == 2
-    cluster.until(lambda: not any(node.copying.local._copies for node in cluster.nodes))
+    cluster.until(lambda: not any(node.transfer.copying.local._copies for node in cluster.nodes))
 
 
 @pytest.mark.parametrize("reason", ["an owner lacks the copy", "a new source", "another type"])
@@ -396,7 +396,7 @@ def test_a_copy_that_cannot_be_amended_is_built_anew(reason, monkeypatch):
     finish = cluster.begin_copy("RENAME $a $b", cluster.nodes[2])
     cluster.wait(50)
     if reason == "an owner lacks the copy":
-        cluster.nodes[0].copying.local._copies.clear()
+        cluster.nodes[0].transfer.copying.local._copies.clear()
     elif reason == "a new source":
         cluster.ask(f"DEL $a;ZADD $a {words('{score} n{n}')}")
     else:
@@ -540,7 +540,7 @@ def test_a_source_that_was_emptied_and_collected_leaves_only_its_new_elements():
     finish = cluster.begin_copy("RENAME a b")
     cluster.ask(f"RW.AT all LPOP a {COUNT}")
     for node in cluster.nodes:
-        node.dots.retire(node.store.records.pop(node.bucket.row_key(b"a")))
+        node.shared.dots.retire(node.store.records.pop(node.bucket.row_key(b"a")))
     cluster.ask("RPUSH a x")
     assert finish() == "OK" and cluster.ask("LRANGE b 0 -1") == ["x"]
 
@@ -584,7 +584,7 @@ def test_owners_lose_their_parts(lost):
     finish = cluster.begin_copy("RENAME a b", cluster.nodes[2])
     cluster.wait(50)
     for node in cluster.nodes[:lost]:
-        node.copying.local._copies.clear()
+        node.transfer.copying.local._copies.clear()
     if lost == 1:
         assert finish() == "OK" and cluster.ask("ZCARD b") == COUNT
         cluster.check("b")
@@ -605,7 +605,7 @@ def test_a_rename_in_a_group_that_is_cut_short_is_finished_or_dropped(monkeypatc
         patch.setattr(Agreement, "accept", accept_unnoticed)
         assert cluster.ask("RENAME a b", cluster.nodes[0]).startswith("-UNKNOWN")
     for node in cluster.nodes if are_bodies_lost else cluster.nodes[:1]:
-        node.copying.local._copies.clear()
+        node.transfer.copying.local._copies.clear()
     if not are_bodies_lost:
         assert cluster.ask("ZCARD a", cluster.nodes[0]).startswith("-TRYAGAIN")
     assert cluster.ask("MULTI;ZCARD a;ZCARD b;EXEC", cluster.nodes[1]) == (
@@ -620,7 +620,7 @@ def test_a_rename_whose_copy_is_lost_keeps_its_source_if_the_target_has_become_l
         patch.setattr(Agreement, "accept", accept_unnoticed)
         assert cluster.ask("RENAME $a $b", cluster.nodes[0]).startswith("-UNKNOWN")
     for node in cluster.nodes:
-        node.copying.local._copies.clear()
+        node.transfer.copying.local._copies.clear()
     assert cluster.ask("RW.AT linearizable ZADD $b 1 new") == 1
     assert cluster.ask("ZADD $a 1 new;ZCARD $a") == COUNT + 1
 

@@ -22,7 +22,7 @@ def counts_of_a_moving_token(seed):
     moves = says(*[f"RENAME token:{number} token:{number + 1}" for number in range(20)])
     history = cluster.race([moves, says(*[COUNT] * 6), says(*[COUNT] * 6)])
     cluster.run()
-    assert not any(node.step_acceptor.phantoms.watches for node in cluster.nodes)
+    assert not any(node.steps.acceptor.phantoms.watches for node in cluster.nodes)
     return {each.reply for each in history if each.line == COUNT}
 
 

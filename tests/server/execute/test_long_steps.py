@@ -42,7 +42,7 @@ class Sliced(Grouped):
 
     @property
     def has_long_step(self):
-        return any(each.long_steps._busy_ms or each.long_steps._running for each in self.nodes)
+        return any(each.shared.long_steps._busy_ms or each.shared.long_steps._running for each in self.nodes)
 
     def begin_long(self, line, node):
         client = self.client(node).start(says(self.line(line)))
@@ -76,7 +76,7 @@ def test_a_long_step_keeps_its_group_and_others_wait_for_it(kind, is_forwarded):
     assert exchange.reply == [*range(1, 251)] and exchange.ended - exchange.began > 2_000
     assert sorted(each.reply for each in cluster.finish(waiting)) == [*range(251, 256)]
     assert [each.reply for each in cluster.finish(deleting)] == [0] * 5
-    assert not any(node.granter.ended_early or node.peers.late for node in cluster.nodes)
+    assert not any(node.replication.granter.ended_early or node.peers.late for node in cluster.nodes)
 
 
 @pytest.mark.parametrize("is_within_limits", [True, False])

@@ -21,7 +21,7 @@ def test_the_others_go_on_in_order(fault, lost, seeds):
         history = cluster.finish([each for each in clients if each.node is not node])
         assert [each.reply for each in history if not isinstance(each.reply, int)] == [], seed
         assert len({(each.line, each.reply) for each in history}) == len(history), seed
-        ended_early += sum(each.granter.ended_early for each in cluster.nodes)
+        ended_early += sum(each.replication.granter.ended_early for each in cluster.nodes)
         if fault == "freezes":
             cluster.frozen.clear()
             cluster.finish(clients)

@@ -129,7 +129,7 @@ def test_an_update_that_is_resent_while_it_runs_counts_once(remembered, monkeypa
     cluster.frozen.update(node.id for node in cluster.owners[1:])
     clients = cluster.start([says("INCR k")], cluster.others)
     wait(cluster, 20)
-    cluster.owners[0].forward_receiver.paused()
+    cluster.owners[0].routing.forward_receiver.paused()
     clients += cluster.start([says("SET {k}a v")], cluster.others)
     pause(cluster, [], 20)
     assert [each.reply for each in cluster.finish(clients)] == [1, "OK"]
@@ -184,7 +184,7 @@ def test_a_step_whose_reply_was_missed_in_a_pause_is_not_resent_on_a_new_link():
     node, told = scene.node("d"), []
     for line in ("drop", "a>d", "ForwardReply"), ("d>", "INCR k"), ("pause", "d"), ("tick", 2_500), ("heal",):
         told += scene.command(*line)
-    node.long_steps.receive(scene.links[node.id, scene.ids["a"]], BusySlots([SLOT]))
+    node.shared.long_steps.receive(scene.links[node.id, scene.ids["a"]], BusySlots([SLOT]))
     for line in ("resume", "d"), ("tick", 20), ("cut", "d"), ("heal",):
         told += scene.command(*line)
     node.forwarding._begin_round(scene.ids["a"], 2)

@@ -29,7 +29,7 @@ long = partial(pytest.param, marks=pytest.mark.long)
 
 def faults(cluster, cases, tag=""):
     def lapses():
-        return sum(node.granter.ended_early for node in cluster.nodes)
+        return sum(node.replication.granter.ended_early for node in cluster.nodes)
 
     for case in cases:
         before = lapses()
@@ -73,7 +73,7 @@ def test_updates_run_one_after_another_during_a_join(nodes, seed):
     cluster = Racing(nodes, seed)
     new, cases = cluster.join(), all_cases()
     new.store.sync_mode = "periodic"  # its disk is slow, so the join lasts
-    cluster.until(lambda: new.bootstrap.active)
+    cluster.until(lambda: new.maintenance.bootstrap.active)
     topology, slot_of = new.topology, new.bucket.slot_of
     tags = (f"{{{number}}}" for number in itertools.count())
     moving = (tag for tag in tags if new.id in topology.sets[topology.owner_set[slot_of(tag.encode())]].writers)
@@ -120,7 +120,7 @@ def test_one_of_many_renames_finds_the_source(nodes):
     history = cluster.race(says(f"RENAME job worker{number}") for number in range(300))
     assert Counter(each.reply for each in history) == {"OK": 1, "-ERR no such key": 299}
     assert cluster.client()("DBSIZE") == 1
-    assert not any(node.mutexes.queues for node in cluster.nodes)
+    assert not any(node.steps.mutexes.queues for node in cluster.nodes)
 
 
 def over_http(cluster, method, query="", headers=(), count=CLIENTS):
@@ -172,9 +172,9 @@ def test_a_holder_that_is_paused_within_its_turn_hides_no_later_update(update, r
     cluster = Racing()
     first, second, late = sorted(cluster.nodes, key=lambda each: each.id)
     cluster.client(second)(f"RW.AT all {update} x")
-    cluster.until(lambda: not first.granter.names)
+    cluster.until(lambda: not first.replication.granter.names)
     client = cluster.client(late).start(says(f"{update} late"))
-    cluster.until(lambda: first.granter.names)
+    cluster.until(lambda: first.replication.granter.names)
     cluster.frozen.add(late.id)
     wall_ms, now_ms = cluster.wall_ms, cluster.now_ms
     assert isinstance(cluster.client(second)(f"RW.AT strong {update} y"), int)

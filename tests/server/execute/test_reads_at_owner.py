@@ -90,7 +90,7 @@ def test_an_owner_that_copies_for_long_still_serves_the_key(kind, place, monkeyp
     line = "LLEN k; RPUSH k a; LINDEX k -1; EXISTS k; RW.AT strong LLEN k; RPOP k; MULTI; RPUSH k b; RPOP k; EXEC"
     for node in (behind, other, owners[place - 1]):
         assert pipeline(cluster, node, line) == [100, 101, "a", 1, 101, "a", "OK", "QUEUED", "QUEUED", [101, "b"]]
-    assert any(map(behind.catch_up.is_copying, behind.store.records))
+    assert any(map(behind.transfer.catch_up.is_copying, behind.store.records))
 
 
 def test_a_cold_key_is_answered_behind_the_stub_of_another():

@@ -198,7 +198,7 @@ def test_messages_of_steps_across_groups_arrive_in_the_order_of_all_steps(seed):
     assert [each for each in history if str(each.reply).startswith("-")] == []
     cluster.until(lambda: all(len(each) >= 50 for each in subscribers))
     assert subscribers == [[*map(str, range(1, 51))]] * 3
-    cluster.until(lambda: not any(node.mutexes.queues for node in cluster.nodes))
+    cluster.until(lambda: not any(node.steps.mutexes.queues for node in cluster.nodes))
 
 
 @pytest.mark.parametrize(
@@ -257,7 +257,7 @@ def test_a_long_read_whose_client_has_gone_holds_no_publisher_up_for_good(throug
         cluster.ask("RPUSH k" + " x" * READ_AT_ONCE)
     gone = cluster.client(node)
     gone.start(says("MULTI; LPOS k other; PUBLISH news x; EXEC"))
-    cluster.until(lambda: node.mutexes.queues)
+    cluster.until(lambda: node.steps.mutexes.queues)
     cluster.busy.discard(gone)
     gone.session.closed()
     assert cluster.client(cluster.nodes[through])("MULTI; LPOP k; PUBLISH news y; EXEC") == ["x", 0]
@@ -269,7 +269,7 @@ def test_a_step_on_many_groups_publishes_once_and_a_refused_one_keeps_no_mutex()
     text = "for n = 1, 150 do redis.call('incr', 'key' .. n) end redis.call('publish', 'news', ARGV[1])"
     line = script(text + " redis.call('setrange', KEYS[1], ARGV[1], 'x')", "k")
     assert ask(f"{line} 1") is None and "changed nothing" in ask(f"{line} 99999999")
-    cluster.until(lambda: subscriber and not any(node.mutexes.queues for node in cluster.nodes))
+    cluster.until(lambda: subscriber and not any(node.steps.mutexes.queues for node in cluster.nodes))
     assert (subscriber, ask("GET key150")) == (["1"], "1")
 
 
@@ -301,7 +301,7 @@ def test_a_subscriber_on_a_hung_node_holds_up_only_steps_that_publish_and_not_fo
     assert [ask(script(COUNTS, "k")) for _ in range(3)] == [3, 4, 5]
     assert cluster.now_ms - began_ms < 1_500
     cluster.frozen.clear()
-    cluster.until(lambda: len(subscriber) == 4 and not any(node.mutexes.queues for node in cluster.nodes))
+    cluster.until(lambda: len(subscriber) == 4 and not any(node.steps.mutexes.queues for node in cluster.nodes))
     assert subscriber == list("1345")
 
 
@@ -313,7 +313,7 @@ def test_a_step_that_fails_ends_its_mutex():
     assert ask(f"WATCH k; MULTI; {outside}; PUBLISH news x; EXEC").startswith("-CROSSSLOT")
     assert ask(f"MULTI; {outside}; PUBLISH news x; EXEC").startswith("-CROSSSLOT")
     assert ask(f"RW.CONSISTENCY local_quorum; MULTI; {outside}; PUBLISH news x; EXEC")[1] == 0
-    cluster.until(lambda: not any(node.mutexes.queues for node in cluster.nodes))
+    cluster.until(lambda: not any(node.steps.mutexes.queues for node in cluster.nodes))
 
 
 @pytest.mark.parametrize(
@@ -327,7 +327,7 @@ def test_a_plain_command_with_a_message_goes_on_to_another_owner_if_the_first_ha
     cluster.frozen.add(cluster.owners[0].id)
     assert ask(f"MULTI; {line}; PUBLISH news x; EXEC") == [reply, 1]
     cluster.frozen.clear()
-    cluster.until(lambda: subscriber and not any(node.mutexes.queues for node in cluster.nodes))
+    cluster.until(lambda: subscriber and not any(node.steps.mutexes.queues for node in cluster.nodes))
     assert (ask("GET k"), subscriber) == (value, ["x"])
 
 

@@ -700,7 +700,9 @@ class TestBuckets:
         http = Http()
         document = http.node.topology.document
         assert document is not None
-        http.node.change_buckets(lambda before: change(before, "4", Settings(r="one", w="all")), lambda _: None)
+        http.node.topology_requests.change_buckets(
+            lambda before: change(before, "4", Settings(r="one", w="all")), lambda _: None
+        )
         http("GET", "/api/v1/buckets/4/kv/k")
         assert http.node.log[-1][2] == "r=one,w=all"
         http("GET", "/api/v1/buckets/4/kv/k", Consistency="strong")

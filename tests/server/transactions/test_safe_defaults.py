@@ -411,7 +411,7 @@ def test_a_value_that_depends_on_no_read_wins_before_the_larger_side_has_noticed
     cluster = Cluster()
     cluster.do("tick 3000", "hold cd")
     assert cluster.ask("c", "RW.AT one SET k earlier") == "OK"
-    assert not cluster.node("a").updates._write_barriers.is_on
+    assert not cluster.node("a").steps.updates._write_barriers.is_on
     cluster.do("tick 10")
     assert not str(cluster.ask("a", line.replace("OTHER", cluster.key_with("abe".__eq__)))).startswith("-")
     cluster.do("deliver")

@@ -54,6 +54,7 @@ class SharedState:
     rng: random.Random
     conditions: Conditions
     slices: Slices = field(default_factory=Slices)
+    started_ms: int = 0  # by the wall clock
 
     def __post_init__(self) -> None:
         self.buckets = BucketCatalog(self.topology)

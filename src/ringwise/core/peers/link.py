@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Sequence
-from typing import ClassVar, Protocol
+from collections.abc import Callable, Sequence
+from typing import Any, ClassVar, Protocol, TypeAlias
 
 from ringwise.core.peers.messages import Answer, NodeId
 
@@ -32,6 +32,9 @@ class Link(Protocol):
     def ready(self) -> bool:
         """Returns whether the connection is open, and its buffer has room."""
         ...
+
+
+Receivers: TypeAlias = dict[type, Callable[[Link, Any], None]]  # by the type of the message
 
 
 class Receiver(Protocol):

@@ -110,7 +110,7 @@ def _change(call: Call, change: Callable[[list[Library]], list[Library]], reply:
         raise Refused(refusal.reason) from None
     made.clear()
     call.hold_back_others()
-    wait(partial(call.node.change_buckets, following))
+    wait(partial(call.node.topology_requests.change_buckets, following))
     return reply
 
 

@@ -65,7 +65,7 @@ class ClusterMap:
         """Tells each primary which slots this map gives it, at most once in `NAME_AGAIN_MS`."""
         if node.now.now_ms >= self._named_ms + NAME_AGAIN_MS:
             self._named_ms = node.now.now_ms
-            node.named_slots.name(self.slots_by_primary)
+            node.keyspace.named_slots.name(self.slots_by_primary)
 
     @cached_property
     def slots_by_primary(self) -> dict[NodeId, int]:

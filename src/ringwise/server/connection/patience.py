@@ -198,6 +198,6 @@ class Patience:
         commands or behind long steps does not count, nor does time in which this node was slow or paused.
         """
         now = self._now
-        since_ms = self._node.long_steps.any_since_ms(max(began_ms, self._replies.flushed_ms))
+        since_ms = self._node.shared.long_steps.any_since_ms(max(began_ms, self._replies.flushed_ms))
         is_long = now.now_ms - since_ms > self._limit_ms * now.slowness
         return is_long and not now.was_paused_since(since_ms, self._limit_ms)

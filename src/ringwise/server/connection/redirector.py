@@ -160,5 +160,5 @@ class Redirector:
             # If the target was a replica of the slot, redis-py takes the former primary for a replica, and does not scan it.
             # Slot 0 has no replicas in any map (admin/cluster.py).
             slot = 0
-            self._client.node.named_slots.name({target.id: slots_between(slot, slot)})
+            self._client.node.keyspace.named_slots.name({target.id: slots_between(slot, slot)})
         return error(f"MOVED {slot} {target.public_host}:{port}")

@@ -16,4 +16,4 @@ class SentinelSession(Session):
 
     @staticmethod
     def broker_of(node: Node) -> Broker:
-        return node.sentinel.events
+        return node.services.sentinel.events

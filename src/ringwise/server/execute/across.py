@@ -337,7 +337,7 @@ class _Transaction:
         node = self._node
         members = len(self._members)
         until_ms = node.now.now_ms + node.config.request_timeout_ms / 2
-        phantoms = node.step_acceptor.phantoms
+        phantoms = node.steps.acceptor.phantoms
         while phantoms.watches and not self._listings and node.now.now_ms < until_ms:
             if not phantoms.keeps_back(node.bucket.prefix, node.now.now_ms):
                 break
@@ -380,7 +380,7 @@ class _Transaction:
         except Aborted as aborted:
             raise aborted.failure from None
         except PageUnreadable as fault:
-            self._node.loader.wait_for_repair(fault)
+            self._node.shared.loader.wait_for_repair(fault)
             raise Busy(ABORTED) from None
         except Failure as failure:
             refusal = failure

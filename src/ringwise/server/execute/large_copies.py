@@ -49,7 +49,7 @@ def place_large(
         if not (replaces or msgpack.decode(view.outcome(view.step(target, Step(name_of(is_absent)), level, to)))):
             return 0
         made = view.at_length(content)
-        staged = wait(partial(node.copying.stage, bucket, target, made, level))
+        staged = wait(partial(node.transfer.copying.stage, bucket, target, made, level))
         if staged is None:
             return None
         if moves:
@@ -70,7 +70,7 @@ def place_large(
         if exists or is_to_flag:
             return 0  # in the second case, the step is undone, and runs again as a linearizable one
     seen = [(view.read(key)[CHECKSUM], view.visible(key) is None) for key in sources]
-    find_staged = partial(node.copying.stage_in_step, view.arguments, seen, bucket, target, content())
+    find_staged = partial(node.transfer.copying.stage_in_step, view.arguments, seen, bucket, target, content())
     while isinstance(outcome := find_staged(), Unstaged):
         view.stage(outcome)
     if isinstance(outcome, Failure):

@@ -120,7 +120,7 @@ def _from_worker(node: Node, pieces: Iterator[bytes], then: Then) -> None:
         else:
             then(made[0] if isinstance(made[0], bytes) else failure_of(made[0], node.conditions))
 
-    node.loader.read_pages(make, done)
+    node.shared.loader.read_pages(make, done)
 
 
 class LongReply:

@@ -36,7 +36,7 @@ def take_mutex(view: PlanView, key: bytes, mutex: int) -> Leave:
     level = LOCAL_QUORUM if mutex == AMONG_LOCAL else QUORUM
     wait(partial(call.client.replies.after_earlier, call.batch, call.index))
     node = view.node
-    held: list[Leave] = [wait(partial(node.publishing_order.enter, key, level, view.bucket))]
+    held: list[Leave] = [wait(partial(node.services.publishing_order.enter, key, level, view.bucket))]
 
     def leave(channels: Iterable[Channel]) -> None:
         if held:
@@ -124,7 +124,7 @@ class StepMutexes:
                 go_on()
 
         def look() -> None:
-            if any(self._node.mutexes.is_queued(mutex_name(group), self._bucket) for group in awaited):
+            if any(self._node.steps.mutexes.is_queued(mutex_name(group), self._bucket) for group in awaited):
                 go_on()
             elif calls:
                 self._node.after(LOOK_MS, look)
@@ -132,4 +132,4 @@ class StepMutexes:
         if not may_queue:
             self._node.after(LOOK_MS, look)
         for group in groups:
-            self._node.mutexes.enter(mutex_name(group), QUORUM, self._bucket, partial(entered, group))
+            self._node.steps.mutexes.enter(mutex_name(group), QUORUM, self._bucket, partial(entered, group))

@@ -135,7 +135,7 @@ class _Run(Struct, Sink, eq=False):
 
     def _answer(self, view: View) -> None:
         try:
-            outcome = view.node.long_steps.run(self._bucket.slot_of(self._key), self._outcome, view)
+            outcome = view.node.shared.long_steps.run(self._bucket.slot_of(self._key), self._outcome, view)
         except PageUnreadable as fault:
             self.failed(0, fault.failure)
         except MISTAKES as mistake:  # amid a peer's frame, it would cost the link

@@ -97,6 +97,6 @@ class Renaming(NamedTuple):
             self.view.outcome(partial(to.run, self.target, step, self.view.call.level))
 
     def _in_worker[T](self, job: Callable[[], T]) -> T:
-        if isinstance(result := wait(partial(self.to.compute, job)), BaseException):
+        if isinstance(result := wait(partial(self.to.store.compute, job)), BaseException):
             raise result
         return cast("T", result)

@@ -168,7 +168,7 @@ def _fetch_again(view: PlanView, fault: PageUnreadable, names: Names) -> None:
     before = view.records
     if not view.call.command.only_reads:  # `fetch` would hold its keys, though later commands have begun
         raise fault.failure
-    view.node.loader.wait_for_repair(fault)
+    view.node.shared.loader.wait_for_repair(fault)
     view.fetch(list(before), names)
     if any(record[CHECKSUM] != view.records[key][CHECKSUM] for key, record in before.items()):
         raise fault.failure

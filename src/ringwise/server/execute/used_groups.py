@@ -265,7 +265,7 @@ class UsedGroups:
             return None
         leaseholder = self._attempt.leaseholder_of(key)
         record: bytes | None = wait(
-            partial(node.catch_up.fetch, leaseholder, slot, bucket.row_key(key), self._mirrors[key])
+            partial(node.transfer.catch_up.fetch, leaseholder, slot, bucket.row_key(key), self._mirrors[key])
         )
         return record
 

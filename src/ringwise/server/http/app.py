@@ -132,13 +132,13 @@ class App:
 
     def why_not_ready(self) -> str | None:
         """Returns the reason why this node should get no requests now, or None if it is ready."""
-        return self._why_not() or self._operations.node.readiness.why_not()
+        return self._why_not() or self._operations.node.services.readiness.why_not()
 
     async def _ready(
         self, why_not: Callable[[Readiness], str | None], operations: Operations, _request: Request
     ) -> Answer:
         """Answers a readiness probe with 200, or raises Refusal (503) with the reason that `why_not` gives."""
-        reason = self._why_not() or why_not(operations.node.readiness)
+        reason = self._why_not() or why_not(operations.node.services.readiness)
         if reason is not None:
             raise Refusal(503, "not_ready", reason, {"Retry-After": str(RETRY_SOON_S)})
         ready: Ready = {

@@ -109,7 +109,7 @@ def _publish(view: GroupView, line: Request) -> Value:
     channel, message, sharded = pubsub.checked(view.node.config, line)
     view.later.append(line)
     view.pending_bytes += len(channel) + len(message)
-    return view.node.receivers(channel, sharded)
+    return view.node.pubsub.receivers(channel, sharded)
 
 
 def _time(view: GroupView, _line: Request) -> Value:

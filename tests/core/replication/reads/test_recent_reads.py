@@ -25,7 +25,7 @@ class Scene(Cluster):
     def __init__(self, count: int = 3) -> None:
         super().__init__(count)
         self.heard = Heard()
-        self.nodes[0].change_buckets(
+        self.nodes[0].topology_requests.change_buckets(
             lambda document: bucket_rules.change(document, "0", Settings(cache_ms=CACHE_MS)), lambda _: None
         )
         for _ in range(20):

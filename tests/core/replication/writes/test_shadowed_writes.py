@@ -283,7 +283,7 @@ def test_the_replacement_of_a_set_is_raised_above_a_stamp_from_the_future() -> N
 def test_a_replacement_by_another_actor_is_raised() -> None:
     cluster, heard = one_under_way()
     a, b, c = cluster.nodes
-    a.dots.renew(b"newi")
+    a.shared.dots.renew(b"newi")
     a.put(b"k", b"2", ALL, heard, 2)
     cluster.step(a)
     for owner in (b, c):

@@ -81,11 +81,11 @@ def test_a_node_that_starts_uses_no_fallback_before_it_has_tried_its_links():
     scene, heard = Moves(), Heard()
     starting = scene.others[0]
     scene.split(*scene.others)
-    starting.set_dialing(True)
+    starting.membership.copy_guard.set_dialing(True)
     starting.put(KEY, b"b", QUORUM, heard, 0)
     scene.run()
     scene.heal()
-    starting.set_dialing(False)
+    starting.membership.copy_guard.set_dialing(False)
     assert scene.is_acknowledged(heard) and not heard.sloppy
 
 

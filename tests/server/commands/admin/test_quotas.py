@@ -112,7 +112,7 @@ def test_each_of_a_hundred_quotas_is_checked_within_five_seconds():
             document = bucket_rules.create(document, name, bucket_rules.Settings(quota_mb=1))
         return structs.replace(document, epoch=document.epoch - len(names) + 1)
 
-    site.nodes[0].change_buckets(with_quotas, lambda _: None)
+    site.nodes[0].topology_requests.change_buckets(with_quotas, lambda _: None)
     site.wait(1_000)
     filled = names[::33]
     for name in filled:

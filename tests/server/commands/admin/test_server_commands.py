@@ -233,7 +233,7 @@ def test_info_has_what_monitoring_tools_read() -> None:
 def test_info_does_not_wait_for_a_silent_owner() -> None:
     both = Two()
     waiting: list[Callable[[], None]] = []
-    both.node.key_counts.update = waiting.append
+    both.node.keyspace.key_counts.update = waiting.append
     assert both.first.run("INFO") == b""
     both.node.pass_time(KEYSPACE_MS)
     assert b"redis_version" in both.first.settle()
@@ -285,13 +285,16 @@ class TestRepair:
     def test_a_round_of_all_or_of_a_slot(self) -> None:
         both = Two()
         assert both("RW.REPAIR") == both("RW.REPAIR SLOT 77") == b"OK"
-        assert both.node.repair.begun == [None, 77]
+        assert both.node.maintenance.repair.begun == [None, 77]
 
     def test_how_it_goes(self) -> None:
         both = Two()
         both("RW.REPAIR")
-        both.node.repair.with_peer, both.node.repair.left = both.node.topology.document.members[1].id, 3  # type: ignore[union-attr]
-        both.node.repair.tally.sent = 5
+        both.node.maintenance.repair.with_peer, both.node.maintenance.repair.left = (
+            both.node.topology.document.members[1].id,
+            3,
+        )  # type: ignore[union-attr]
+        both.node.maintenance.repair.tally.sent = 5
         found = dict(zip(*[iter(both("RW.REPAIR STATUS"))] * 2, strict=True))
         assert (found[b"running"], found[b"with"], found[b"left"], found[b"sent"]) == (1, b"n1", 3, 5)
         assert b"repair_sent:5\r\n" in both("INFO ringwise")
@@ -300,7 +303,7 @@ class TestRepair:
     def test_what_is_wrong_begins_nothing(self, words: str) -> None:
         both = Two()
         assert both(f"RW.REPAIR {words}").startswith("ERR")
-        assert not both.node.repair.begun
+        assert not both.node.maintenance.repair.begun
 
 
 class TestReplace:

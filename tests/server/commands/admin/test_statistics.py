@@ -66,8 +66,8 @@ def test_commands_hits_and_misses_are_counted_until_a_reset(ask):
 
 def test_expired_keys_are_counted_once_and_deleted_ones_are_not(ask):
     ask("SET brief v PX 5", "SET gone v", "DEL gone", "HSET h a 1", "PEXPIRE h 5")
-    until(ask.cluster, lambda: sum(node.tombstones.collected for node in ask.cluster.nodes) == 3)
-    assert sum(node.tombstones.expired for node in ask.cluster.nodes) == 2
+    until(ask.cluster, lambda: sum(node.maintenance.tombstones.collected for node in ask.cluster.nodes) == 3)
+    assert sum(node.maintenance.tombstones.expired for node in ask.cluster.nodes) == 2
 
 
 def test_refused_commands_are_counted_by_name(ask):

@@ -32,7 +32,7 @@ def filled(command, member, kind="tag"):
     cluster = Grouped(kind)
     for at in range(0, COUNT, 5):
         cluster.ask(f"RW.AT all {command} {KEY} " + " ".join(map(member.format, range(at, at + 5))))
-    cluster.until(lambda: all(node.jobs.is_quiescent for node in cluster.nodes))
+    cluster.until(lambda: all(node.shared.jobs.is_quiescent for node in cluster.nodes))
     if kind == "linearizable":
         assert cluster.ask(f"RW.AT linearizable EXISTS {KEY}") == 1
     return cluster

@@ -65,7 +65,7 @@ class Race(Grouped):
             "read elsewhere": (self.others or [None])[0],
         }.get(way)
         self.add("HSET", "old", COUNT, self.first, "all")
-        self.until(lambda: all(node.jobs.is_quiescent for node in self.nodes))
+        self.until(lambda: all(node.shared.jobs.is_quiescent for node in self.nodes))
         self.split(self.last)
 
     def add(self, command, prefix, count, node, level="one"):

@@ -20,7 +20,7 @@ class Connected(Racing):
         self.clients = {node: Clients(first_id=first_id_of(node.id)) for node in self.nodes}
         for node, clients in self.clients.items():
             clients.is_admin_password = (lambda _: True) if has_admins else None
-            node.member_clients.serve(partial(answer_member, clients))
+            node.services.member_clients.serve(partial(answer_member, clients))
 
     def login(self, at, line="PING", is_admin=False):
         clients = self.clients[self.nodes[at]]

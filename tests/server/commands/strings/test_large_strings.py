@@ -182,7 +182,7 @@ def test_owners_end_as_a_bytearray_does_if_changes_are_lost_repeated_and_late(se
         def receive(link, message, owner=owner):
             frames.append((owner, link, message))
             if owner is not victim:
-                owner.replica.write(link, message)
+                owner.replication.replica.write(link, message)
 
         owner._receivers[messages.Write] = receive
     for _ in range(60):
@@ -196,7 +196,7 @@ def test_owners_end_as_a_bytearray_does_if_changes_are_lost_repeated_and_late(se
         assert rng.choice(clients)(line) == reply, line[:80]
         for owner, link, message in rng.sample(frames[-12:], min(len(frames), rng.randrange(3))):
             cluster.begin(owner)
-            owner.replica.write(link, message)
+            owner.replication.replica.write(link, message)
             cluster.step(owner)
         start = rng.randrange(len(model))
         assert rng.choice(clients)(f"GETRANGE k {start} {start + 9_000}") == model[start : start + 9_001].decode(
@@ -219,7 +219,7 @@ def test_an_owner_that_has_missed_changes_fetches_only_these_before_it_acknowled
     third._receivers[messages.Write] = lambda *_: None
     client("SETRANGE k 0 a;SETRANGE k 1 b")
     cluster.run()
-    third._receivers[messages.Write] = third.replica.write
+    third._receivers[messages.Write] = third.replication.replica.write
     assert sum(Meter(cluster, monkeypatch).of(lambda: client("RW.AT r=2,w=3 SETRANGE k 2 c"))[:2]) < 3_000
     assert stored(third) == stored(second) and reading.value_of(stored(third), 0).startswith(b"abc\0")
 

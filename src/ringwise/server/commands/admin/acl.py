@@ -146,7 +146,7 @@ def _change(call: Call, changes_of: Callable[[Document], Changes]) -> None:
     if removes_own_user:
         client.transport.close_when_answered()
     call.hold_back_others()
-    wait(partial(call.node.change_buckets, following))
+    wait(partial(call.node.topology_requests.change_buckets, following))
 
 
 def check_peer_port(call: Call, document: Document, changed: Document | None) -> None:

@@ -84,16 +84,16 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Value
         case b"NOTES" | b"ROWS" | b"VERIFY", _ if not (document.formed or document.restoring):
             raise Busy("this node has not heard of a restore yet")
         case b"NOTES", []:
-            node.restore.check_backup(name)
-            return node.restore.notes.encode()
+            node.transfer.restore.check_backup(name)
+            return node.transfer.restore.notes.encode()
         case b"ROWS", [stream, offset, size, piece]:
-            wait(partial(node.restore.take_piece, name, stream, integer_of(offset), integer_of(size), piece))
+            wait(partial(node.transfer.restore.take_piece, name, stream, integer_of(offset), integer_of(size), piece))
             return DONE
         case b"COMMIT", [stream, offset, note]:
-            wait(partial(node.restore.end_task, name, stream, integer_of(offset), _note_in(note)))
+            wait(partial(node.transfer.restore.end_task, name, stream, integer_of(offset), _note_in(note)))
             return DONE
         case b"FORGET", []:
-            wait(partial(node.restore.forget_tasks, name))
+            wait(partial(node.transfer.restore.forget_tasks, name))
             return DONE
         case b"VERIFY", []:
             return _jobs(call).verify(document).id
@@ -105,7 +105,7 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Value
             return DONE
         case _:
             raise CommandError(SYNTAX)
-    return _without_users(wait(partial(node.change_buckets, change)))
+    return _without_users(wait(partial(node.topology_requests.change_buckets, change)))
 
 
 def _begin_restore(

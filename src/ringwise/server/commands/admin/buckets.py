@@ -89,8 +89,8 @@ def _visible(call: Call, document: Document) -> list[BucketRules]:
 
 def _usage(call: Call) -> Value:
     """Keys and bytes count one copy of the whole bucket, but requests count only this node's clients."""
-    wait(call.node.key_counts.update)
-    counts = call.node.key_counts.buckets
+    wait(call.node.keyspace.key_counts.update)
+    counts = call.node.keyspace.key_counts.buckets
     usage = []
     for rules in _visible(call, document_of(call.node)):
         bucket = _bucket(call, rules.label).bucket
@@ -190,7 +190,7 @@ def _decide(call: Call, change: Change, emptied: str | None = None) -> Document:
         bucket = _bucket(call, emptied).bucket
         levels = {bucket: call.client.level_in(bucket)}
     call.hold_back_others()
-    decided: Document = wait(partial(call.node.change_buckets, change, emptied=levels))
+    decided: Document = wait(partial(call.node.topology_requests.change_buckets, change, emptied=levels))
     return decided
 
 
@@ -231,7 +231,7 @@ def flush(call: Call, _how: Annotated[None, choice(ASYNC=None, SYNC=None)] = Non
     call.hold_back_others()
     is_abandoned = partial(call.is_abandoned, 0)
     if of_all:
-        wait(partial(call.node.flush_all, is_abandoned=is_abandoned, level_in=call.client.level_in))
+        wait(partial(call.node.topology_requests.flush_all, is_abandoned=is_abandoned, level_in=call.client.level_in))
     else:
         wait(partial(call.node.flush, is_abandoned=is_abandoned, level=call.level))
     return DONE

@@ -79,7 +79,7 @@ def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Value:
         case b"DATACENTERS", []:
             return [*_addresses(node)]
         case b"STATUS", []:
-            wait(node.key_counts.update)
+            wait(node.keyspace.key_counts.update)
             return _status(node)
         case b"PLAN", [option] if option.upper() == b"REGROUP":
             return _plan(call, preview_regrouping)
@@ -88,11 +88,11 @@ def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Value:
             weights = [(printable(name), _weight_of(weight)) for name, weight in options.weight]
             return _plan(call, partial(preview, added=options.add, leaving=options.leave, weights=weights))
         case b"REGROUP", []:
-            change = node.regroup
+            change = node.topology_requests.regroup
         case b"LEAVE", [name]:
-            change = partial(node.set_weight, printable(name), 0.0)
+            change = partial(node.topology_requests.set_weight, printable(name), 0.0)
         case b"REMOVE", [name]:
-            change = partial(node.remove, printable(name))
+            change = partial(node.topology_requests.remove, printable(name))
         case b"LEAVE-MACHINE", [name]:
             return change_machine(call, drain_machine, name)
         case b"REMOVE-MACHINE", [name]:
@@ -100,20 +100,20 @@ def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Value:
         case b"REMOVE-DATACENTERS", [labels, *rest]:
             names = [datacenter_named(printable(each)) for each in labels.split(b",")]
             how = _Removal.of(call, rest)
-            change = partial(node.remove_datacenters, names, how.force, drop=how.drop)
+            change = partial(node.topology_requests.remove_datacenters, names, how.force, drop=how.drop)
         case b"RECOVER", [_, *_]:
-            change = partial(node.recover, list(map(printable, words)))
+            change = partial(node.topology_requests.recover, list(map(printable, words)))
         case b"WEIGHT", [name, weight]:
-            change = partial(node.set_weight, printable(name), _weight_of(weight))
+            change = partial(node.topology_requests.set_weight, printable(name), _weight_of(weight))
         case b"RACK", [rack, _, *_]:
-            change = partial(node.set_rack, _rack_of(rack), list(map(printable, words[1:])))
+            change = partial(node.topology_requests.set_rack, _rack_of(rack), list(map(printable, words[1:])))
         case b"PACE", [keys_per_s]:
-            change = partial(node.set_pace, integer_of(keys_per_s, least=0))
+            change = partial(node.topology_requests.set_pace, integer_of(keys_per_s, least=0))
         case b"HEAL", [seconds]:
-            change = partial(node.set_healing, integer_of(seconds, least=0))
+            change = partial(node.topology_requests.set_healing, integer_of(seconds, least=0))
         case b"ABORT", []:
             call.hold_back_others()
-            return _aborted(node, wait(node.abort))
+            return _aborted(node, wait(node.topology_requests.abort))
         case _:
             raise CommandError(SYNTAX)
     call.hold_back_others()
@@ -199,7 +199,7 @@ def _status(node: Node) -> Value:
             {"datacenter": label_of(rack.dc), "rack": rack.name, "slots": count}
             for rack, count in sorted(critical_racks(document).items())
         ],
-        "slot_bytes": _keys_in_slot(node) * node.key_counts.record_bytes,
+        "slot_bytes": _keys_in_slot(node) * node.keyspace.key_counts.record_bytes,
         "members": members,
         "copying": copying(node),
     }
@@ -250,8 +250,8 @@ def _plan(call: Call, change: Callable[[Document], Preview]) -> Value:
     node = call.node
     document = document_of(call.node)
     call.hold_back_others()
-    wait(node.key_counts.update)
-    result = wait(partial(node.compute, partial(change, document)))
+    wait(node.keyspace.key_counts.update)
+    result = wait(partial(node.store.compute, partial(change, document)))
     if isinstance(result, BaseException):
         raise Refused(result.reason) if isinstance(result, ChangeRefused) else result
     return _described(node, document, result)
@@ -259,11 +259,11 @@ def _plan(call: Call, change: Callable[[Document], Preview]) -> Value:
 
 def _keys_in_slot(node: Node) -> float:
     """Returns the average number of keys in a slot, over all buckets, according to the last count of keys."""
-    return sum(bucket.keys for bucket in node.key_counts.buckets.values()) / SLOTS
+    return sum(bucket.keys for bucket in node.keyspace.key_counts.buckets.values()) / SLOTS
 
 
 def _described(node: Node, document: Document, result: Preview) -> Value:
-    estimate = node.key_counts
+    estimate = node.keyspace.key_counts
     keys_in_slot = _keys_in_slot(node)
     slots_now, _ = count_slots(document)
     present = {member.name: slots_now[member.id] for member in document.members}

@@ -19,11 +19,11 @@ def rw_repair(call: Call, *words: bytes) -> Value:
     if not topology.formed:
         raise CommandError("CLUSTERDOWN nothing was ever written to this cluster, so there is nothing to compare")
     if [word.upper() for word in words] == [b"STATUS"]:
-        return _status(node.repair, topology)
+        return _status(node.maintenance.repair, topology)
     if (slot := SlotOption.of(call, words).slot) is not None and node.id not in topology.owners[slot]:
         owners = ", ".join(topology.name_of(owner) for owner in topology.owners[slot])
         raise CommandError(f"ERR this node owns no copy of slot {slot}; ask one of {owners}")
-    node.repair.begin(slot)
+    node.maintenance.repair.begin(slot)
     return DONE
 
 

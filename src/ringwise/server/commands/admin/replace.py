@@ -26,14 +26,16 @@ def rw_replace(call: Call, name: bytes = b"STATUS", machine: bytes | None = None
     if name.upper() == b"STATUS":
         return _status(call.node)
     call.hold_back_others()
-    member, epoch = wait(partial(call.node.replace, printable(name)))
+    member, epoch = wait(partial(call.node.topology_requests.replace, printable(name)))
     return {"node": member.name, "id": member.id.hex(), "address": f"{member.host}:{member.peer_port}", "epoch": epoch}
 
 
 def change_machine(call: Call, kind: MachineChange, name: bytes) -> Value:
     """Applies a change to all members on the named machine, and returns the reply."""
     call.hold_back_others()
-    members, epoch = wait(partial(call.node.change_machine, kind, printable(name, MACHINE_NAME_BYTES_MAX)))
+    members, epoch = wait(
+        partial(call.node.topology_requests.change_machine, kind, printable(name, MACHINE_NAME_BYTES_MAX))
+    )
     return {"machine": name, "nodes": [member.name for member in members], "epoch": epoch}
 
 
@@ -51,7 +53,7 @@ def _status(node: Node) -> Value:
 def copying(node: Node) -> dict[bytes | str, Value]:
     """Returns the reply fields that show how far this node has copied its data in bootstrap, in total and from each donor."""
     topology = node.topology
-    bootstrap = node.bootstrap
+    bootstrap = node.maintenance.bootstrap
     sources: list[Value] = [
         {
             "from": topology.name_of(peer),

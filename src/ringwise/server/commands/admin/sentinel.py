@@ -35,19 +35,19 @@ _Service: TypeAlias = Annotated[bytes, _service]
 @planned
 def master_address(call: Call, _name: bytes, service: bytes) -> Value:
     """The reply is null if no node is ready or the service is unknown, and a client then asks the next node of its list."""
-    named = wait(call.node.sentinel.ask) if service in SERVICE_NAMES else None
+    named = wait(call.node.services.sentinel.ask) if service in SERVICE_NAMES else None
     return [named.public_host, str(named.port)] if named else NULL_ARRAY[call.client.protocol]
 
 
 @planned
 def masters(call: Call, _name: bytes) -> Value:
-    named = wait(call.node.sentinel.ask)
+    named = wait(call.node.services.sentinel.ask)
     return [_master(call, name, named) for name in SERVICE_NAMES]
 
 
 @planned
 def master(call: Call, _name: bytes, service: _Service) -> Value:
-    return _master(call, service, wait(call.node.sentinel.ask))
+    return _master(call, service, wait(call.node.services.sentinel.ask))
 
 
 @planned
@@ -57,9 +57,11 @@ def replicas(call: Call, _name: bytes, _service: _Service) -> Value:
     as a replica.
     """
     is_ruby = call.arguments[:2] == RUBY_ASKS and _may_be_ruby(call.client)
-    if (is_ruby and call.node.readiness.why_not() is not None) or not (named := wait(call.node.sentinel.ask)):
+    if (is_ruby and call.node.services.readiness.why_not() is not None) or not (
+        named := wait(call.node.services.sentinel.ask)
+    ):
         return []  # it asks the next node
-    replica = call.node.member if is_ruby else call.node.sentinel.replica_of(named)
+    replica = call.node.member if is_ruby else call.node.services.sentinel.replica_of(named)
     port = cluster_port(replica) if is_ruby else replica.port
     if is_ruby:
         seekers = _seekers(call.client)
@@ -113,19 +115,19 @@ def sentinels(call: Call, _name: bytes, _service: _Service) -> Value:
     down = ",s_down,disconnected"
     return [
         _instance(member_name(each.id), each, "sentinel" + ("" if call.node.is_up(each.id) else down))
-        for each in call.node.sentinel.others()
+        for each in call.node.services.sentinel.others()
     ]
 
 
 @planned
 def check_quorum(call: Call, _name: bytes, _service: _Service) -> Value:
-    if (named := wait(call.node.sentinel.ask)) is None:
+    if (named := wait(call.node.services.sentinel.ask)) is None:
         raise CommandError(NO_QUORUM)
     return Simple(f"OK {named.name} is ready")
 
 
 def _master(call: Call, name: bytes, named: Member | None) -> Value:
-    sentinel = call.node.sentinel
+    sentinel = call.node.services.sentinel
     return _instance(name, named or call.node.member, "master" if named else "master,s_down,o_down") | {
         "role-reported": "master",
         "config-epoch": str(sentinel.switches),

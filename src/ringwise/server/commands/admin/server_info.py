@@ -226,7 +226,7 @@ def config_set(call: Call, _name: bytes, *pairs: bytes) -> Value:
         changes[name] = value
     if changes.get(KEY_EVENTS, settings[KEY_EVENTS]) != settings[KEY_EVENTS]:
         call.hold_back_others()
-        wait(partial(call.node.change_buckets, partial(with_key_events, setting=changes[KEY_EVENTS])))
+        wait(partial(call.node.topology_requests.change_buckets, partial(with_key_events, setting=changes[KEY_EVENTS])))
     call.client.clients.encodings.update({name: value for name, value in changes.items() if name in ENCODING_SETTINGS})
     if "rw.multi" in changes:
         call.client.clients.switch_multi(changes["rw.multi"] == "yes")
@@ -349,7 +349,7 @@ def info(call: Call) -> None:
             answered = True
             call.client.transport.guarded(partial(_answer_info, call, is_greeting))(names)
 
-    call.node.key_counts.update(answer)
+    call.node.keyspace.key_counts.update(answer)
     if not answered:  # with a silent owner, INFO answers with the previous count
         call.node.after(KEYSPACE_MS, answer)
 
@@ -410,7 +410,7 @@ def _bytes(name: str, size: int) -> dict[str, object]:
 def _keyspace(call: Call) -> dict[str, object]:
     """Counts the keys of the whole cluster, or on the cluster port this node's share, because its clients add up the replies."""
     document = call.node.topology.document
-    buckets = call.node.key_counts.buckets
+    buckets = call.node.keyspace.key_counts.buckets
     members = call.node.topology.members
     sharers = sorted({*members, call.node.id}) if call.client.profile.on_cluster_port else [call.node.id]
 
@@ -578,23 +578,23 @@ def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
                 f"durations_{kind}": ",".join(f"{bound}={count:.0f}" for bound, count in buckets)
                 for kind, buckets in usage().durations.items()
             },
-            "stored_keys": node.key_counts.stored,
+            "stored_keys": node.keyspace.key_counts.stored,
             "hints_waiting": node.hints.waiting,
-            "late_writes_waiting": len(node.late_writes.keys),
+            "late_writes_waiting": len(node.shared.late_writes.keys),
             "hints_kept": node.hints.kept,
             "hints_handed_over": node.hints.handed_over,
             "hints_sent_again": node.hints.sent_again,
             "hints_dropped": node.hints.dropped,
             "hints_unreadable": node.hints.unreadable,
             "hints_bytes": node.hints.bytes,
-            "relayed_writes": node.relays.relayed,
-            "relayed_writes_repeated": node.relays.repeated,
-            "unreserved_turns": node.leases.without_majority,
+            "relayed_writes": node.writes.quorum.relays.relayed,
+            "relayed_writes_repeated": node.writes.quorum.relays.repeated,
+            "unreserved_turns": node.steps.leases.without_majority,
             "transactions_repeated": node.transactions.repeated,
             "transactions_in_parts": clients.transactions_in_parts,
-            "reservations_ended_early": node.granter.ended_early,
-            "stand_in_writes": node.fallbacks.writes,
-            "stand_in_reads": node.fallbacks.reads,
+            "reservations_ended_early": node.replication.granter.ended_early,
+            "stand_in_writes": node.replication.fallbacks.writes,
+            "stand_in_reads": node.replication.fallbacks.reads,
             "reads_past_transactions": node.reads.pending.passed,
             **{f"hints_for_{member.hex()}": count for member, count in node.hints.waiting_for().items()},
             "named_buckets": sum(not each.is_numbered for each in topology.document.buckets)
@@ -610,31 +610,31 @@ def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
             "slot_moves_left": topology.document.moves_left() if topology.document else 0,
             "slot_moves_done": moves_made(topology.document) if topology.document else 0,
             "filling_members": ",".join(topology.name_of(each) for each in sorted(topology.bootstrapping)),
-            "filling": int(node.bootstrap.active),
-            "fill_percent": int(100 * node.bootstrap.share),
-            "fill_received": node.bootstrap.received,
-            "fill_received_bytes": node.bootstrap.received_bytes,
-            "fill_unreadable": node.bootstrap.unreadable,
-            "slots_dropped": node.surplus_copies.dropped_slots,
-            "reap_waiting": node.tombstones.waiting,
-            "reap_waiting_per_minute": node.tombstones.backlog.per_minute.records,
-            "reap_value_bytes": (node.tombstones.backlog.present or Waiting()).value_bytes,
-            "reap_value_bytes_per_minute": node.tombstones.backlog.per_minute.value_bytes,
-            "reclaimed_bytes": node.reclaimer.reclaimed_bytes,
-            "reclaim_rounds_failed": node.reclaimer.failed,
-            "reap_waits_for": ",".join(topology.name_of(each) for each in node.tombstones.waits_for),
-            "reap_behind_s": node.tombstones.behind_ms // 1000,
+            "filling": int(node.maintenance.bootstrap.active),
+            "fill_percent": int(100 * node.maintenance.bootstrap.share),
+            "fill_received": node.maintenance.bootstrap.received,
+            "fill_received_bytes": node.maintenance.bootstrap.received_bytes,
+            "fill_unreadable": node.maintenance.bootstrap.unreadable,
+            "slots_dropped": node.maintenance.surplus_copies.dropped_slots,
+            "reap_waiting": node.maintenance.tombstones.waiting,
+            "reap_waiting_per_minute": node.maintenance.tombstones.backlog.per_minute.records,
+            "reap_value_bytes": (node.maintenance.tombstones.backlog.present or Waiting()).value_bytes,
+            "reap_value_bytes_per_minute": node.maintenance.tombstones.backlog.per_minute.value_bytes,
+            "reclaimed_bytes": node.maintenance.reclaimer.reclaimed_bytes,
+            "reclaim_rounds_failed": node.maintenance.reclaimer.failed,
+            "reap_waits_for": ",".join(topology.name_of(each) for each in node.maintenance.tombstones.waits_for),
+            "reap_behind_s": node.maintenance.tombstones.behind_ms // 1000,
             **_backlog(node.store.backlog, topology.slots, node.now.wall_ms),
             **_backups(call),
-            "reap_rounds": node.tombstones.rounds,
-            "reap_failed": node.tombstones.failed,
-            "reaped": node.tombstones.collected,
+            "reap_rounds": node.maintenance.tombstones.rounds,
+            "reap_failed": node.maintenance.tombstones.failed,
+            "reaped": node.maintenance.tombstones.collected,
             "dot_collisions": alarms["dot_collision"],
-            "repair_ready": node.repair.ready,
+            "repair_ready": node.maintenance.repair.ready,
             **{f"condition_{each.name}": each.text for each in node.conditions.all()},
             **{f"note_{name}": text for name, text in node.conditions.notes.items()},
             **{f"gossip_{name}": value for name, value in node.liveness.counters().items()},
-            **{f"repair_{name}": value for name, value in node.repair.tally.as_dict().items()},
+            **{f"repair_{name}": value for name, value in node.maintenance.repair.tally.as_dict().items()},
             **{f"member_{member.id.hex()}": member.name for member in members},
             **{f"address_{member.id.hex()}": f"{member.public_host}:{member.port}" for member in members},
             **{f"state_{member.id.hex()}": node.liveness.state(member.id).name.lower() for member in members},

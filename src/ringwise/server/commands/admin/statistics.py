@@ -33,7 +33,7 @@ def counters(call: Call) -> dict[str, Counter[str]]:
             total_net_input_bytes=clients.received_bytes,
             total_net_output_bytes=clients.sent_bytes,
             rejected_connections=clients.connections_refused,
-            expired_keys=call.node.tombstones.expired,
+            expired_keys=call.node.maintenance.tombstones.expired,
             keyspace_hits=clients.plain_hits + clients.hits,
             keyspace_misses=clients.plain_misses + clients.misses,
             total_error_replies=clients.errors.by_code.total(),

@@ -86,7 +86,7 @@ def _ask_others(call: Call, wanted: Connections) -> tuple[list[ClientsReply], bo
     if (user := client.login.visible_user) is not None:
         wanted = replace(wanted, users=[*wanted.users, user])
     call.hold_back_others()
-    answers, is_partial = wait(lambda done: call.node.member_clients.ask(wanted, lambda *both: done(both)))
+    answers, is_partial = wait(lambda done: call.node.services.member_clients.ask(wanted, lambda *both: done(both)))
     return answers, is_partial
 
 

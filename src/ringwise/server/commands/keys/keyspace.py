@@ -100,7 +100,7 @@ def dbsize(call: Call) -> Value:
         count = count + len(page.found)
         pages += 1
         if pages in COUNT_AT_PAGES and not walk.is_over:
-            counts: Counts | None = wait(partial(node.key_counts.count, node.bucket, call.level))
+            counts: Counts | None = wait(partial(node.keyspace.key_counts.count, node.bucket, call.level))
             if counts is not None and (counts.keys > READ_KEYS_MAX or counts.records > READ_RECORDS_MAX):
                 return counts.keys
     return count

@@ -45,7 +45,7 @@ def _scanned_slots(call: Call) -> int:
         return EVERY_SLOT
     # Without redirects, a client never learns that its map is old. So it gets all slots that were ever named.
     since_ms = 0 if client.clients.next_sample_ms == inf else client.activity.connected_ms
-    return cluster.slots_by_primary.get(node.id, 0) | node.named_slots.listed(since_ms)
+    return cluster.slots_by_primary.get(node.id, 0) | node.keyspace.named_slots.listed(since_ms)
 
 
 def _may_be_python_client(call: Call) -> bool:

@@ -116,7 +116,7 @@ def _place_collection(
 ) -> None:
     if view.bucket.has_pages and size_of(record) >= large_copies.FROM_BYTES:
         content = view.at_length(content_of, shown.content_type, record, view.wall_ms)
-        staged = wait(partial(view.node.copying.stage, view.bucket, key, content, view.call.level))
+        staged = wait(partial(view.node.transfer.copying.stage, view.bucket, key, content, view.call.level))
         if staged is not None:
             view.ask(key, load_staged, expected, staged.actor, expiry_ms)
             return
