@@ -30,10 +30,7 @@ class _Unsynced(NamedTuple):
 
 
 class Acknowledgements:
-    """Holds this node's acknowledgements of writes back until the commit log has the writes, and then releases them.
-
-    A *turn* is one pass of the event loop. The writes of a turn go to the commit log together, at the end of the turn.
-    """
+    """Holds acknowledgements back until the commit log has their writes."""
 
     def __init__(self, shared: SharedState, writes: WriteCoordinator, reads: ReadCoordinator, replica: Replica) -> None:
         self._peers = shared.peers
@@ -49,11 +46,7 @@ class Acknowledgements:
         self._turn.on(turn_end.ACKNOWLEDGEMENTS, self._release_logged)
 
     def _release_logged(self) -> None:
-        """Releases the acknowledgements of the writes that the commit log has received in this turn.
-
-        If the node's sync mode demands an fsync first, it queues the acknowledgements until that fsync. If the log has
-        failed, it refuses the writes.
-        """
+        """Acknowledges what this turn has logged, or queues that until a sync. If the log has failed, it refuses the writes."""
         # hot path
         assert not self._journal.entries, "stored before sent"
         quorum = self._write_quorum
@@ -74,11 +67,7 @@ class Acknowledgements:
             self._acknowledge(writes, replies)
 
     def _wait_for_disk(self) -> None:
-        """Holds back the writes, reads and replies to peers that need an fsync of the commit log, whatever the node's sync
-        mode is.
-
-        Those of linearizable keys are an example. They are acknowledged after the fsync, or refused if the log has failed.
-        """
+        """Holds back the answers that need a sync in every sync mode, such as those about linearizable keys."""
         writes = self._write_quorum.unsynced
         reads = self._read_quorum.unsynced
         replies = self._replica.synced_replies
@@ -117,10 +106,8 @@ class Acknowledgements:
             self._refuse(*self._unsynced.popleft()[1:])
 
     def _refuse(self, writes: list[WriteBatch], replies: Replies) -> None:
-        """Refuses operations that have waited for the commit log, because the log has failed (S3).
-
-        `writes` are writes that this node coordinates. This node's own copy of them does not count towards W. `replies` are
-        unsent answers to the writes and reads of peers. Each peer gets a refusal instead of its answer.
+        """Refuses what has waited for a failed log (S3). This node's copy of `writes` does not count towards W, and each peer
+        gets a refusal in place of its reply.
         """
         self._write_quorum.give_up_log(writes)
         for link, reply in replies:

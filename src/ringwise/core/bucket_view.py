@@ -74,11 +74,7 @@ class NodeParts(Protocol):
 class BucketView:
     """The operations of a node on the keys of one bucket. All other attributes are looked up on the node.
 
-    The node that receives a request applies the bucket's rules, so that the key's owners do not have to. A write without a
-    time to live gets the bucket's time to live. A read merges siblings if the bucket has a merge function.
-
-    An operation reports its result later to `sink`, an object with a callback for each kind of result. The callback gets
-    `index`, by which the caller tells its operations apart.
+    The node that receives a request applies the bucket's time to live and merge function, so that the owners need not.
     """
 
     def __init__(self, node: NodeParts, bucket: Bucket) -> None:
@@ -124,14 +120,10 @@ class BucketView:
             self._get(key, level, sink, index, self.bucket, about)
 
     def write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int) -> None:
-        """Begins a write to a key. Unlike `put`, it can delete, and can carry a causal context, a content type and other
-        metadata.
+        """Begins a write that, unlike `put`, can delete, and can carry a causal context and other metadata.
 
-        A value without an expiry gets the bucket's time to live.
-
-        Two kinds of write run as a read-modify-write, on the node that holds the key's lease. One is a compare-and-set
-        (`write.if_current`). The other is a write without a causal context to a *grouped* bucket, in which all keys share one
-        lease. Both report their result to `sink.updated` instead of `sink.stored`.
+        A compare-and-set runs as a step, and so does a write without a context in a grouped bucket. These two report to
+        `sink.updated` instead of `sink.stored`.
         """
         if self.bucket.rules.cache_ms:
             self.recent.forget(key)

@@ -30,22 +30,14 @@ class Budget:
         self.load = LOAD_MAX  # This is the share of the recent time in which the event loop has worked.
 
     def note_load(self, busy_ms: float, passed_ms: float) -> None:
-        """Updates the moving average of the event loop's load: it was busy for `busy_ms` of the last `passed_ms`.
-
-        Background work counts as busy, too.
-        """
+        """Updates the moving average of the event loop's load. Background work counts as busy time, too."""
         if passed_ms > 0:
             load = min(1.0, busy_ms / passed_ms)
             self.load = load + (self.load - load) * 0.5 ** (passed_ms / LOAD_HALF_LIFE_MS)
 
     @property
     def spare(self) -> float:
-        """Returns how much time the node has to spare: 1 if the event loop is idle, down to 0 if its load has reached
-        LOAD_MAX.
-
-        The load is the fraction of the time in which the loop is busy. Background jobs add to the load. So a job that uses
-        only spare time slows down before the load reaches LOAD_MAX.
-        """
+        """Returns 1 if the event loop is idle, down to 0 at LOAD_MAX. A job that uses only spare time stays below that load."""
         return max(0.0, 1 - self.load / LOAD_MAX)
 
     def account(self, clock_ms: Callable[[], float]) -> Account:
@@ -75,19 +67,11 @@ class Account:
 
     @property
     def share(self) -> float:
-        """Returns the fraction of the node's time that this job may use at present.
-
-        The fraction is the job's part of the time that all background jobs share, plus the attribute `extra`. The job raises
-        `extra` when its work is urgent, or when the node has time to spare.
-        """
+        """Returns the fraction of the node's time that this job may use at present."""
         return self._share + self.extra
 
     def spend(self, took_ms: float) -> None:
-        """Takes `took_ms`, the time that the job has just worked, from the balance.
-
-        It then sets the rates at which the buckets of all jobs refill. The jobs whose balance is negative share one fixed
-        rate equally.
-        """
+        """Pays for the time that the job has just worked, and divides the share anew among the jobs in debt."""
         for each in self._all:
             each._update()
         self._balance_ms = max(-DEBT_MS_MAX, self._balance_ms - took_ms)
@@ -96,7 +80,6 @@ class Account:
             each._share = SHARE / (debtors + (each._balance_ms >= 0))
 
     def grant(self, time_ms: float, saved_ms_max: float) -> None:
-        """Adds `time_ms` to the balance, but does not raise it above `saved_ms_max`."""
         self._update()
         self._balance_ms = max(self._balance_ms, min(self._balance_ms + time_ms, saved_ms_max))
 

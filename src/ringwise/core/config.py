@@ -59,28 +59,19 @@ class NodeConfig:
     script_ms_max: int = 5_000  # of the processor
 
     def collection_limit(self, in_pages: bool) -> int:
-        """Returns the most bytes that a collection, such as a hash, a list or a set, may have.
-
-        `in_pages` says that the collection is stored in many pieces instead of one record. Unless a limit is configured, only
-        the disk limits such a collection (S10).
-        """
+        """Returns the most bytes that a collection may have. By default, only the disk limits one that is in pages (S10)."""
         if in_pages:
             return self.collection_bytes_max or NO_LIMIT
         return min(self.collection_bytes_max or WHOLE_BYTES, WHOLE_BYTES_MAX)
 
     @property
     def update_lag_ms(self) -> int:
-        """Returns by how many milliseconds a read-modify-write, such as INCR, backdates the timestamp of its result.
-
-        A concurrent SET may be in transit for that long, so the read-modify-write may not have seen it. Backdating gives that
-        SET the later timestamp, so that the SET is not overwritten (R11).
+        """Returns by how much an update, such as INCR, backdates the stamp of its result. A concurrent SET may be in transit
+        for so long. That SET then has the later stamp, and is not overwritten (R11).
         """
         return min(self.request_timeout_ms, self.collect_after_ms // 2 or self.request_timeout_ms)
 
     @property
     def kept_dead_ms(self) -> int:
-        """Returns the least number of milliseconds for which a tombstone is kept after a deletion (V8).
-
-        Returns 0 if tombstones are never removed.
-        """
+        """Returns for how long a tombstone is kept at least (V8), or 0 if tombstones are never removed."""
         return self.collect_after_ms and self.collect_after_ms - self.update_lag_ms

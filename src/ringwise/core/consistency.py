@@ -54,19 +54,12 @@ def needed(count: int, n: int) -> int:
 
 
 def _count_code(count: int, scope: int) -> int:
-    """Returns one byte that encodes a level's R or W (`count`) together with its `scope`, which says in which data centres
-    the owners count.
-
-    One byte is enough because counts are below 100, and scopes other than EVERYWHERE allow only 1 or MAJORITY.
-    """
+    """Encodes R or W with its scope in one byte. Counts are below 100, and scopes but EVERYWHERE allow only 1 or MAJORITY."""
     return (count + 100 * scope) & 0xFF
 
 
 class Level(msgspec.Struct, frozen=True):
-    """A consistency level: `r` owners have to answer a read, and `w` to acknowledge a write.
-
-    Each is a number, MAJORITY or ALL_OWNERS.
-    """
+    """A consistency level. `r` and `w` are each a number of owners, MAJORITY or ALL_OWNERS."""
 
     r: int
     w: int
@@ -90,9 +83,7 @@ class Level(msgspec.Struct, frozen=True):
 
     @classmethod
     def parse(cls, text: bytes) -> Level:
-        """Returns the level with this name, such as `quorum` or `r=1,w=3`, in any letter case. Raises UnknownLevel if there
-        is none.
-        """
+        """Returns the level with this name, such as `quorum` or `r=1,w=3`, in any letter case. Raises UnknownLevel."""
         text = text.lower()
         level = LEVELS.get(text)
         if level is not None:
@@ -110,10 +101,8 @@ class Level(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, r: bytes, w: bytes) -> Level:
-        """Returns the level that reads as `r` and writes as `w`. Each of the two is a number or the name of a level.
-
-        The result is sloppy only if `r` and `w` both name sloppy levels. Raises UnknownLevel if a name is unknown, or only
-        one of the two is `linearizable`.
+        """Returns the level that reads as `r` and writes as `w`, each a number or a name. It is sloppy only if both are.
+        Raises UnknownLevel if a name is unknown, or only one of the two is `linearizable`.
         """
         reads, writes = (cls.parse(text if not text.isdigit() else b"r=%b,w=%b" % (text, text)) for text in (r, w))
         if reads == writes:
@@ -144,20 +133,14 @@ class Level(msgspec.Struct, frozen=True):
 
 @lru_cache(maxsize=256)
 def without_fallbacks(level: Level) -> Level:
-    """Returns a copy of the level at which fallback nodes do not count.
-
-    The copy keeps the level's name, so it is only for writes that this node coordinates, and must not be forwarded.
-    """
+    """Returns the level without fallback nodes. It keeps its name, so a write at this level must not be forwarded."""
     return msgspec.structs.replace(level, sloppy=False, code=level.code & ~(level.sloppy << 17))
 
 
 @lru_cache(maxsize=256)
 def with_sync(level: Level, n: int) -> Level:
-    """Returns the consistency level for a `MULTI` or script that uses a linearizable key beside other keys. `level` is what
-    the client has asked for.
-
-    The result needs at least a majority of the `n` owners. At that level, owners answer only with what is synced to their
-    disks.
+    """Returns the level for a `MULTI` or script at `level` that uses a linearizable key beside other keys. It needs at least a
+    majority of the `n` owners, and these answer only with what is on their disks.
     """
     both = covering((STRONG, RAISED_QUORUM if level is RAISED_DEFAULT else level), n, True)
     if level.synced or (both.r == both.w == MAJORITY and both.read_scope == both.write_scope == EVERYWHERE):
@@ -174,12 +157,10 @@ def covering(levels: tuple[Level, ...], n: int, spans_datacenters: bool) -> Leve
     """
 
     def is_enough(count: int, scope: int, asked: int, asked_scope: int, is_sloppy: bool) -> bool:
-        """Returns whether waiting for `count` owners in `scope` is at least as strong as waiting for `asked` owners in
-        `asked_scope`. A scope says which owners count: all, those of this data centre, or those of each data centre.
+        """Returns whether `count` owners in `scope` are at least as strong as `asked` owners in `asked_scope`.
 
-        A majority of all owners does not usually replace a local majority, because it need not include one. It does if the
-        asked level `is_sloppy`. A sloppy level promises a local majority only while the local owners answer, and local owners
-        are always asked first.
+        A majority of all owners need not include a local majority. It is enough for a sloppy level, though, which promises one
+        only while the local owners answer, and these are always asked first.
         """
         is_implied = asked == 1 or (asked_scope == LOCAL and (is_sloppy or not spans_datacenters))
         is_as_wide = is_implied or count == ALL_OWNERS or scope in (asked_scope, EACH)

@@ -44,10 +44,7 @@ class Failure(Exception):
 
 
 class Interrupted(BaseException):
-    """Aborts a whole update, script or MULTI.
-
-    It is no `Failure`, because a `Failure` would become the reply of one command, and the script or MULTI would go on.
-    """
+    """Aborts a whole step. A `Failure` would only become the reply of one command, and the script or MULTI would go on."""
 
 
 class Refused(Failure):
@@ -105,11 +102,7 @@ class NoMajority(QuorumNotReached):
 
 
 class ConditionNotChecked(QuorumNotReached):
-    """The read for a conditional write reached its quorum only with a fallback node, which stands in for an owner that is
-    down.
-
-    So the read may have missed an earlier write, such as that of a lock (R2).
-    """
+    """The read for a conditional write needed a fallback node, so it may have missed an earlier write, such as a lock (R2)."""
 
     def __init__(self) -> None:
         super().__init__(needed=2, acknowledged=1)
@@ -186,10 +179,7 @@ class Overtaken(UnknownOutcome):
 
 
 def as_unknown(error: Failure) -> Failure:
-    """Converts the error of a write's second attempt to an UnknownOutcome, because the first attempt may have been applied.
-
-    An error that already has the code of UnknownOutcome is returned unchanged.
-    """
+    """Converts the error of a write's second attempt to an unknown outcome, because the first attempt may have been applied."""
     if error.code == UnknownOutcome.code:
         return error
     return UnknownOutcome(needed=1, acknowledged=0, detail=f"a second attempt ended with {error.code}")
@@ -285,10 +275,7 @@ class OlderMembers(Refused):
 
 
 class OverLimit(Refused):
-    """An operation exceeds a limit that Redis lacks.
-
-    No program expects such an error amid a script or a transaction, so the whole script or transaction is refused (R12).
-    """
+    """An operation exceeds a limit that Redis lacks. No program expects that, so a whole script or MULTI is refused (R12)."""
 
 
 class KeyTooLong(OverLimit):

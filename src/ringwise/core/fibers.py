@@ -31,10 +31,7 @@ _PENDING = object()
 
 
 class Cancelled(BaseException):
-    """Is raised in a fiber (a greenlet) to end its work, because the node has stopped or nobody wants the result.
-
-    No command or script catches this exception.
-    """
+    """Ends the work of a fiber, because the node has stopped or nobody wants the result. No command or script catches it."""
 
 
 class Fiber(greenlet):
@@ -54,9 +51,7 @@ current = cast("Callable[[], Fiber]", getcurrent)
 
 
 class Fibers:
-    """Starts and resumes the *fibers* of one node, which are greenlets that run work that has to wait. Keeps idle fibers for
-    reuse.
-    """
+    """Starts and resumes the fibers of one node, and keeps idle ones for reuse."""
 
     def __init__(self) -> None:
         self.waiting: dict[Fiber, None] = {}
@@ -64,10 +59,8 @@ class Fibers:
         self._maker: greenlet | None = None
 
     def start[*Ts](self, work: Callable[[*Ts], object], *arguments: *Ts) -> None:
-        """Runs `work` on a fiber, and returns as soon as `work` ends or waits for the first time.
-
-        If `work` raises an exception before it waits, this call raises it. After a wait, the call that has resumed the fiber
-        raises it.
+        """Runs `work` on a fiber until it ends or first waits. Its exception is raised by this call, or by the one that has
+        resumed the fiber.
         """
         # hot path
         fiber = self._idle.pop() if self._idle else self._new_fiber()
@@ -86,11 +79,7 @@ class Fibers:
                 self._keep(fiber)
 
     def cancel_all(self) -> None:
-        """Ends all waiting fibers by raising Cancelled in them, because the node has stopped.
-
-        A fiber may have proposed a change by Paxos. Other nodes finish or drop that change, as they would after a crash
-        (R12).
-        """
+        """Ends all waiting fibers. Other nodes finish or drop what these have proposed, as they would after a crash (R12)."""
         waiting = self.waiting
         self.waiting = {}
         for fiber in waiting:
@@ -104,9 +93,8 @@ class Fibers:
             self._idle.append(fiber)
 
     def _new_fiber(self) -> Fiber:
-        """Returns a new fiber, which a separate greenlet has made.
-
-        A greenlet inherits the depth of the stack that starts it. If fibers made fibers, that depth would grow without end.
+        """Has a separate greenlet make the fiber. A greenlet inherits the depth of the stack that starts it, so that depth
+        would grow without end if fibers made fibers.
         """
         maker = self._maker = self._maker or greenlet(_make_fibers)
         maker.parent = getcurrent()
@@ -132,9 +120,7 @@ def _serve() -> None:
 
 
 class Future:
-    """Holds an outcome for which one fiber (a greenlet) waits. Only the first call of `set` counts, so a timeout and an
-    answer may both call it.
-    """
+    """An outcome for which one fiber waits. Only the first `set` counts, so a timeout and an answer may both call it."""
 
     _outcome: Any = _PENDING
     _fiber: Fiber | None = None
@@ -174,11 +160,8 @@ def _wait_watched(fiber: Fiber) -> None:
 
 
 def wait(request: Callable[[Callable[..., None]], object]) -> Any:
-    """Calls `request` with a callback, and suspends the current fiber (a greenlet) until the callback is called. Returns the
-    callback's argument, or raises that argument if it is a Failure.
-
-    Long work on a fiber normally pauses now and then to let other work run. These pauses are off during the call of
-    `request`.
+    """Calls `request` with a callback, and waits for that. Returns the callback's argument, or raises it if it is a Failure.
+    Work in slices does not pause within `request`.
     """
     future = Future()
     fiber = current()
@@ -197,10 +180,8 @@ def wait_for_each[K](
     at_once: int,
     until_failure: bool = False,
 ) -> dict[K, Any]:
-    """Calls `request(item, callback)` for each item, and returns a dict from each item to the argument that its callback got.
-
-    The items are requested in batches of `at_once`. The current fiber (a greenlet) waits for each batch. A Failure is put
-    into the dict like any other argument, and is not raised. With `until_failure`, the function returns at the first Failure.
+    """Calls `request(item, callback)` for `at_once` items at a time, waits, and returns each callback's argument by item. A
+    Failure is returned like any other argument. With `until_failure`, the first one ends the wait.
     """
     outcomes: dict[K, Any] = {}
     left = iter(items)
@@ -225,11 +206,8 @@ def wait_for_each[K](
 
 
 class Semaphore:
-    """Lets at most `count` fibers (greenlets) into a `with` block at a time. Further fibers wait, and enter in the order of
-    their arrival.
-
-    `later` schedules a function to run after the current work. The semaphore wakes the next fiber through `later`, so that
-    this fiber does not interrupt the one that is leaving the block.
+    """Lets at most `count` fibers into a `with` block at a time, in the order of their arrival. It wakes the next fiber
+    through `later`, so that this does not interrupt the one that is leaving.
     """
 
     def __init__(self, count: int, later: Callable[[Work], None]) -> None:

@@ -43,11 +43,7 @@ def _expression(element: _Element) -> bytes:
 
 
 def _automaton(runs: list[list[_Element]]) -> Matches:
-    """Returns a function that matches keys against a glob pattern by the Shift-And algorithm.
-
-    `runs` are the parts of the pattern between its stars. Each part is a list of *elements*, and each element matches one
-    byte. Bit n of the automaton's state is set if the first n elements match the bytes read so far.
-    """
+    """Returns the Shift-And matcher. Bit n of its state is set if the first n elements match the bytes read so far."""
     edges = [0] * 257
     stars = 0
     bit = 1
@@ -69,11 +65,7 @@ def _reaches(by_byte: list[int], stars: int, goal: int, key: bytes) -> int:
 
 
 def _runs(pattern: bytes) -> list[list[_Element]]:
-    """Splits a glob pattern at its stars, and returns a list of elements for each part.
-
-    An *element* is a literal byte, a `?` or a class such as [a-z]. It is given as the bounds of the byte ranges that it
-    matches.
-    """
+    """Splits a pattern at its stars into runs of elements. An element is a literal byte, a `?` or a class such as [a-z]."""
     runs: list[list[_Element]] = [[]]
     at = 0
     while at < len(pattern):
@@ -95,10 +87,7 @@ def _runs(pattern: bytes) -> list[list[_Element]]:
 
 
 def _class(pattern: bytes, at: int) -> tuple[_Element, int]:
-    """Parses a character class such as [a-z], whose opening bracket is just before the index `at`.
-
-    Returns the bounds of the byte ranges that the class matches, and the index after the class.
-    """
+    """Parses the class whose opening bracket is just before `at`. Returns its element, and the index behind the class."""
     negated = pattern.startswith(b"^", at)
     at += negated
     members = 0  # a bit for each byte

@@ -23,22 +23,19 @@ _BURST = 1 << 22  # so many writes may a key be ahead of that count
 
 
 def stamp_at(wall_ms: int) -> int:
-    """Returns the smallest timestamp of the hybrid logical clock that falls into the wall-clock millisecond `wall_ms`."""
+    """Returns the smallest stamp within this millisecond of the wall clock."""
     return wall_ms << LOGICAL_BITS
 
 
 def wall_of(stamp: int) -> int:
-    """Returns the wall-clock part of a timestamp of the hybrid logical clock, in milliseconds."""
     return stamp >> LOGICAL_BITS
 
 
 def stamp_above(greatest: int, stamp: int) -> int:
-    """Returns the timestamp for a new write to a key. `greatest` is the key's greatest timestamp so far, and `stamp` is the
-    current time of the hybrid logical clock.
+    """Returns the stamp for a write at the time `stamp` to a key whose greatest stamp so far is `greatest`.
 
-    The result is `stamp` if that exceeds `greatest`, and otherwise normally `greatest` + 1. If `greatest` is more than a
-    minute ahead of `stamp`, the increment is chosen so that the low bits of the result follow the wall clock's milliseconds.
-    So the later of two concurrent writes still gets the greater timestamp.
+    If the key is more than a minute ahead, the low bits of the result follow the wall clock's milliseconds. So the later of
+    two concurrent writes still gets the greater stamp.
     """
     if stamp > greatest:
         return stamp
@@ -48,11 +45,7 @@ def stamp_above(greatest: int, stamp: int) -> int:
 
 
 class HybridClock:
-    """Issues the timestamps (*stamps*) of one node, as a hybrid logical clock. A stamp is an integer that consists of
-    wall-clock milliseconds and a 16-bit counter.
-
-    `last` is the greatest stamp that the clock has issued or observed, including stamps from before a restart.
-    """
+    """Issues the stamps of one node. `last` is the greatest that it has issued or observed, also before a restart."""
 
     __slots__ = ("_peak", "floor", "last", "max_offset_ms")
 
@@ -71,10 +64,8 @@ class HybridClock:
         return stamp
 
     def advance(self, wall_ms: int, logical: int = 0) -> None:
-        """Moves this clock forward to the wall-clock time `wall_ms`. If this clock is more than `max_offset_ms` ahead of
-        `wall_ms`, moves it back to `wall_ms` instead.
-
-        `logical` adds a fraction of a millisecond to `wall_ms`, in 65,536ths.
+        """Moves the clock forward to `wall_ms` plus `logical` 65,536ths of a millisecond. A clock that is more than
+        `max_offset_ms` ahead is moved back instead.
         """
         # hot path
         stamp = (wall_ms << LOGICAL_BITS) + logical
@@ -84,29 +75,19 @@ class HybridClock:
             self.rewind(wall_ms)
 
     def issue(self) -> int:
-        """Returns a new stamp for a write, which is `last` + 2.
-
-        The gap leaves a free stamp above each write. A merge of conflicting versions uses that stamp for its result (V6).
-        """
+        """Returns a new stamp for a write. It leaves a free stamp above each write, for a merge of conflicting versions (V6)."""
         # hot path
         self.last = stamp = self.last + 2
         return stamp
 
     def next_us(self, wall_ms: int) -> int:
-        """Returns the present time in microseconds since 1970, and advances the clock past it.
-
-        The result is later than every earlier result, and no earlier than any stamp that this clock has seen from other
-        nodes.
-        """
+        """Returns the microseconds since 1970: later than every earlier result, and no earlier than any stamp seen so far."""
         time_us = -(-max(self.last, stamp_at(wall_ms)) * 1000 >> LOGICAL_BITS)  # rounded up
         self.last = stamp_at(time_us) // 1000 + 1
         return time_us
 
     def observe(self, stamp: int, wall_ms: int) -> None:
-        """Advances the clock past a stamp of another node or a client.
-
-        Raises StampTooFar if the stamp is more than `max_offset_ms` ahead of the wall clock.
-        """
+        """Advances the clock past a stamp of another node or a client. Raises StampTooFar if it is over `max_offset_ms` ahead."""
         ahead_ms = (stamp >> LOGICAL_BITS) - wall_ms
         if ahead_ms > self.max_offset_ms:
             raise StampTooFar(ahead_ms, self.max_offset_ms)
@@ -123,19 +104,14 @@ class HybridClock:
             self.last = stamp
 
     def after(self, stamp: int) -> int:
-        """Returns a new stamp that is greater than `stamp` and than all earlier ones. `stamp` must have been checked by
-        `observe`.
-        """
+        """Returns a new stamp above `stamp` and all earlier ones. `observe` must have checked `stamp`."""
         if stamp > self.last:
             self.last = stamp
         self.last += 1
         return self.last
 
     def rewind(self, wall_ms: int) -> None:
-        """Sets this clock back to `wall_ms`, after the machine's wall clock was set back.
-
-        Messages that carry stamps from before the correction are now refused, because those stamps lie too far in the future.
-        """
+        """Sets this clock back after the machine's clock was set back. Stamps from before that are now refused as too far."""
         self._peak = max(self._peak, self.last)
         self.last = stamp_at(wall_ms)
         self.floor = min(self.floor, self.last)

@@ -13,7 +13,6 @@ class KeyRateLimit:
         self._next_ms: dict[bytes, float] = {}  # when the action is allowed again
 
     def allows(self, key: bytes, now_ms: float) -> bool:
-        """Returns whether the action may run for this key now. If so, it is not allowed again for one second."""
         if now_ms < self._next_ms.get(key, 0.0):
             return False
         if len(self._next_ms) >= KEYS_MAX:

@@ -30,10 +30,7 @@ def is_in_slices() -> bool:
 
 
 def pause() -> None:
-    """Lets other work run if the calling fiber has used up its time slice, and sets the fiber's `is_long`.
-
-    Outside `Slices.run`, it does nothing.
-    """
+    """Lets other work run if the calling fiber has used up its slice, and sets the fiber's `is_long`."""
     if is_in_slices():
         fiber = current()
         fiber.is_long = True
@@ -41,11 +38,8 @@ def pause() -> None:
 
 
 def beside_the_loop[T](work: Callable[[], T], is_long: bool = True) -> T:
-    """Calls `work`, and returns its result.
-
-    Within `Slices.run`, a worker thread makes the call while the calling fiber waits, so the event loop stays free. Elsewhere
-    the call is direct. Use this for work that blocks or cannot pause. The work may use only immutable data, because the event
-    loop goes on meanwhile.
+    """Returns the result of `work`, which blocks or cannot pause. Within `Slices.run`, a worker calls it while the fiber
+    waits, so it may use only immutable data.
     """
     if not is_in_slices():
         return work()
@@ -64,10 +58,7 @@ def beside_the_loop[T](work: Callable[[], T], is_long: bool = True) -> T:
 
 
 def parts[T](items: Iterable[T], at_once: int = 0) -> Iterator[Iterable[T]]:
-    """Yields the items in parts of `at_once`, by default PACED_AT_ONCE, and lets other work run between two parts.
-
-    Each part has to be used up before the next one is taken.
-    """
+    """Yields the items in parts, and pauses between two parts. Each part has to be used up before the next one is taken."""
     left = iter(items)
     count = at_once or PACED_AT_ONCE
     yield islice(left, count)
@@ -88,11 +79,7 @@ def paced_if_many[T](items: Collection[T]) -> Iterable[T]:
 
 
 class Slices:
-    """Runs the long work of one node in time slices, between which the node serves other clients.
-
-    The work runs on a *fiber*, a coroutine that can be suspended at any call depth. Without a clock, no slice ever ends:
-    simulated time stands still.
-    """
+    """Gives out the slices of one node. Without a clock, as in simulated time, no slice ever ends."""
 
     in_worker: Callable[..., None]  # `RecordLoader.read_pages`
 
@@ -104,9 +91,8 @@ class Slices:
         self.wanted = Signal()  # asks for `go_on`, to resume paused work or to refill the time
 
     def run[*Ts, T](self, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
-        """Runs `work` on the present fiber, allows it to pause between time slices, and returns its result.
-
-        Afterwards, the fiber's `is_long` tells whether the work has called `pause`, or has used up a slice.
+        """Runs `work` in slices on the present fiber. Afterwards, the fiber's `is_long` tells whether the work has called
+        `pause`, or has used up a slice.
         """
         # hot path
         fiber = current()
@@ -153,11 +139,8 @@ class Slices:
         self.wanted.notify()
 
     def go_on(self) -> float:
-        """Gives the paused work its next time slices. Returns when to call it again: SOON if work is still paused, and
-        otherwise infinity.
-
-        Work that has paused only once comes first, because it may be short: other work may have used up the slice that they
-        shared.
+        """Gives the paused work its next slices, and returns when to call it again. Work that has paused only once comes
+        first, because it may be short: other work may have used up the slice that they shared.
         """
         for queue in (self._new, self._under_way) if self._new or self._under_way else ():
             end_ms = self.clock_ms() + SLICE_MS

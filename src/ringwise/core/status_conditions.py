@@ -20,8 +20,6 @@ SEE_STATUS = "'ringwise status' names the next step"
 
 
 class Condition(NamedTuple):
-    """A fault of a node that needs an operator, with a message that describes it and a remedy."""
-
     name: str  # for programs: it never changes
     message: str
     remedy: str
@@ -34,11 +32,7 @@ class Condition(NamedTuple):
 
 
 class Conditions:
-    """Keeps the conditions and the notes of one node.
-
-    A *condition* is a fault that needs an operator. A *note* is a text that an operator should see, although nothing is
-    broken. The signal `changed` tells of every change of a condition.
-    """
+    """The conditions and notes of one node. The signal `changed` tells of every change of a condition."""
 
     def __init__(self) -> None:
         self.changed = Signal()
@@ -53,7 +47,6 @@ class Conditions:
             self.changed.notify()
 
     def clear(self, name: str) -> None:
-        """Removes a condition if it is set."""
         if self._by_name.pop(name, None) is not None:
             self.changed.notify()
 
@@ -62,12 +55,8 @@ class Conditions:
         return list(self._by_name.values())
 
     def set_note(self, name: str, text: str) -> None:
-        """Adds a note, or replaces the one with this name.
-
-        If several nodes have a note with the same text, `ringwise status` shows that text only once.
-        """
+        """Adds or replaces a note. If several nodes have a note with the same text, `ringwise status` shows it once."""
         self.notes[name] = " ".join(text.split())
 
     def clear_note(self, name: str) -> None:
-        """Removes a note if it is set."""
         self.notes.pop(name, None)

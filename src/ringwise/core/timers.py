@@ -25,11 +25,7 @@ SOON = 0.0  # as a deadline: in the next run. Infinity: not until the timer is s
 
 
 class Timers:
-    """The queue of all timers of a node. All times are milliseconds of the monotonic clock.
-
-    A *run* is one call of `run`, which calls the timers that are due. A *lasting* timer is one from `add` or `watch`, which
-    exists as long as the node. To *wake* a timer is to make it due at once.
-    """
+    """The queue of all timers of a node. Times are milliseconds of the monotonic clock."""
 
     def __init__(self, now: TurnClock) -> None:
         self.now = now
@@ -39,21 +35,15 @@ class Timers:
         self._lasting: list[Timer] = []
 
     def add(self, call: Callable[[], float], *signals: Signal) -> Timer:
-        """Returns a new lasting timer that calls `call`. The timer is due at once, and again whenever one of the `signals` is
-        notified.
-
-        `call` returns the time at which it wants to be called next.
-        """
+        """Returns a timer that lasts as long as the node. It is due at once, and again whenever one of `signals` is notified."""
         self._keep(timer := Timer(self, call), signals)
         return timer
 
     def watch[K, V](
         self, table: dict[K, V], first_ms: float, check: Callable[[V], float], *signals: Signal
     ) -> Deadlines[K, V]:
-        """Returns a timer that calls `check` for each value that stays in `table` for about `first_ms`.
-
-        `check` returns the time at which that value is to be checked again. Whoever adds a value has to call the timer's
-        `note_new`.
+        """Returns a lasting timer that calls `check` for each value that stays in `table` for about `first_ms`. `check`
+        returns when to check that value again. Whoever adds a value has to call the timer's `note_new`.
         """
         self._keep(deadlines := Deadlines(self, table, first_ms, check), signals)
         return deadlines
@@ -74,11 +64,7 @@ class Timers:
         Timer(self, once).after(delay_ms)
 
     def wake_all(self) -> None:
-        """Makes all lasting timers due in the next run.
-
-        Call it when something changes that most protocols depend on: the topology, which peers are up, the clocks or the
-        length of timeouts.
-        """
+        """Makes all lasting timers due, after a change of the topology, the peers that are up, the clocks or the timeouts."""
         for timer in self._lasting:
             timer.wake()
 
@@ -92,10 +78,7 @@ class Timers:
             self.due_ms = timer.due_ms
 
     def run(self) -> None:
-        """Calls each timer that is due, at most once.
-
-        If a timer wakes another timer that was created after it, that other timer is called in the same run.
-        """
+        """Calls each due timer at most once. If a timer wakes one that was made after it, that one is called in the same run."""
         queue = self._queue
         now_ms = self.now.now_ms
         last = -1
@@ -120,11 +103,8 @@ class Timers:
             self.enqueue(timer)
 
     def forgotten(self, effects: Callable[[], object]) -> list[str]:
-        """Returns the names of the timers that had work to do, although no code had woken them. The simulator uses this to
-        find bugs.
-
-        To find out, it calls each lasting timer that has no deadline. A timer had work if the call returns a deadline, or
-        changes the result of `effects`.
+        """Calls each lasting timer that has no deadline, and returns the names of those that had work all the same. A timer
+        had work if it returns a deadline, or changes the result of `effects`. The simulator finds bugs by this.
         """
         names = []
         for timer in self._lasting:
@@ -137,10 +117,7 @@ class Timers:
 
 
 class Timer:
-    """Calls a function at a deadline, and takes the function's result as its next deadline.
-
-    Setting a timer never puts it off: it keeps the earlier of two deadlines.
-    """
+    """Calls a function at a deadline, and takes its result as the next deadline. Setting a timer never puts it off."""
 
     __slots__ = ("_now", "_timers", "call", "due_ms", "is_set", "name", "rank")
 
@@ -163,7 +140,6 @@ class Timer:
         self.at(self._now.now_ms + delay_ms)
 
     def wake(self) -> None:
-        """Makes the timer due at once, so that the timer queue calls it at the next opportunity."""
         self.at(SOON)
 
     def run(self) -> None:
@@ -200,7 +176,7 @@ class Deadlines[K, V](Timer):
             self.after(self._first_ms)
 
     def wake(self) -> None:
-        """Makes all entries of the table due at once, so that the timer checks them at the next opportunity."""
+        """Makes all entries of the table due at once."""
         self._known = {}
         self._queue = []
         if self._table:

@@ -96,12 +96,7 @@ class _Pending(NamedTuple):
 
 
 class TopologyRequests:
-    """Proposes the changes of the topology that clients ask for, such as a flush or the removal of a member.
-
-    A *document* is one version of the topology, which lists the members and the buckets, and its *epoch* is its number. The
-    *voters* are the members that decide each new document by Paxos. Each method calls its `done` once, with the result or a
-    Failure.
-    """
+    """Proposes the changes that clients ask for. Each method calls its `done` once, with the result or a Failure."""
 
     def __init__(self, shared: SharedState, paxos: Paxos, forming: Forming, guard: FlushGuard) -> None:
         self._peers = shared.peers
@@ -126,11 +121,7 @@ class TopologyRequests:
         is_abandoned: Callable[[], bool] = lambda: False,
         level: Level = QUORUM,
     ) -> None:
-        """Deletes all keys of `bucket`, or of the default bucket if `bucket` is None. `level` is that of the request.
-
-        `is_abandoned` tells whether the client has stopped waiting. Once it returns True, the flush is not proposed any more
-        (R22).
-        """
+        """Deletes all keys of `bucket`, or of the default bucket. Once `is_abandoned` is true, it is proposed no more (R22)."""
         bucket = bucket or self._buckets.home
         number = bucket.number
         self._flush(done, lambda document: flush(document, number), {bucket: level}, bucket.slots, is_abandoned)
@@ -141,9 +132,7 @@ class TopologyRequests:
         is_abandoned: Callable[[], bool] = lambda: False,
         level_in: Callable[[Bucket], Level] = lambda _bucket: QUORUM,
     ) -> None:
-        """Deletes all keys of all buckets, by a single change of the topology. `level_in` returns the level that the request
-        has in a bucket.
-        """
+        """Deletes all keys of all buckets by one change of the topology. `level_in` returns the request's level in a bucket."""
         emptied = {bucket: level_in(bucket) for bucket in self._buckets}
         self._flush(done, flush_all, emptied, range(self._topology.slots), is_abandoned)
 
@@ -155,10 +144,7 @@ class TopologyRequests:
         slots: range,
         is_abandoned: Callable[[], bool],
     ) -> None:
-        """Proposes the flush `change`, and calls `done` with None once enough members have the new document.
-
-        Each of the `slots` needs a majority of its owners in each data centre.
-        """
+        """Proposes a flush, and calls `done` once each of `slots` has a majority with the new document in each data centre."""
         if self._flushes >= FLUSHES_MAX:
             done(Overloaded("flush", FLUSHES_MAX))
             return
@@ -188,10 +174,7 @@ class TopologyRequests:
     def change_buckets(
         self, change: Change, done: Callable[[Document | Failure], None], emptied: Emptied | None = None
     ) -> None:
-        """Proposes a change that creates, alters or drops a bucket. `emptied` has the bucket if the change discards its keys.
-
-        `done` gets the new document when all members that are up have it, or after BUCKET_WAIT_MS.
-        """
+        """Proposes to create, alter or drop a bucket. `emptied` has the bucket if the change discards its keys."""
 
         def decided(document: Document) -> None:
             answer = partial(done, document)
@@ -260,22 +243,15 @@ class TopologyRequests:
             )
 
     def set_weight(self, name: str, weight: float, done: Callable[[Document | Failure], None]) -> None:
-        """Sets the weight of a member, which decides its share of the slots. With weight 0, the member hands its data over
-        and leaves (T4).
-        """
+        """Sets the weight that decides a member's share of the slots. With 0, the member hands its data over and leaves (T4)."""
         self._change_members(lambda newest: set_weight(newest, name, weight), done, done)
 
     def set_rack(self, rack: str, names: Collection[str], done: Callable[[Document | Failure], None]) -> None:
-        """Assigns the members `names` to `rack`, and moves slots so that the owners of each slot stay spread over the racks
-        (T1).
-        """
+        """Assigns members to `rack`, and moves slots so that the owners of each stay spread over the racks (T1)."""
         self._change_members(lambda newest: set_rack(newest, rack, names), done, done)
 
     def regroup(self, done: Callable[[Document | Failure], None]) -> None:
-        """Moves slots so that many slots have the same owners, and few distinct sets of owners are left (T1).
-
-        A worker plans the moves, which takes about a second. The request is refused while a member is down.
-        """
+        """Moves slots so that few distinct sets of owners are left (T1). A worker plans the moves, in about a second."""
         document = self._topology.document
         if document is None:
             done(NotReady())
@@ -305,10 +281,7 @@ class TopologyRequests:
         self._propose(lambda newest: set_pace(newest, keys_per_s), done, done)
 
     def set_healing(self, delay_s: int, done: Callable[[Document | Failure], None]) -> None:
-        """Turns on *healing*, by which the cluster gives up a machine that has been down for `delay_s` seconds (T10).
-
-        A delay of 0 turns healing off.
-        """
+        """Lets the cluster give up a machine that has been down for `delay_s` seconds (T10). A delay of 0 turns that off."""
         self._change_members(lambda newest: set_delay(newest, delay_s), done, done)
 
     def remove(self, name: str, done: Callable[[Document | Failure], None]) -> None:
@@ -321,10 +294,7 @@ class TopologyRequests:
             self._change_members(lambda newest: remove(newest, name, member.id), done, done)
 
     def change_machine(self, kind: MachineChange, name: str, done: Callable[[ChangedMachine | Failure], None]) -> None:
-        """Replaces, removes or drains all members that run on the machine `name`. `kind` selects one of these three changes.
-
-        A second request does no harm.
-        """
+        """Replaces, removes or drains all members on the machine `name`, as `kind` says. A second request does no harm."""
         document = self._topology.document
         if document is None:
             done(NotReady())
@@ -348,10 +318,8 @@ class TopologyRequests:
         done: Callable[[Document | Failure], None],
         drop: Collection[str] = (),
     ) -> None:
-        """Removes all members of the named data centres, which have to be down for good.
-
-        With `force`, it does so even if too few voters are left to agree (T7). `drop` names the buckets to drop in the same
-        change, because some of their keys have no copy in the remaining data centres.
+        """Removes the members of data centres that are down for good. With `force`, it does so even if too few voters are left
+        to agree (T7). `drop` names the buckets to drop, because some of their keys have no copy elsewhere.
         """
         document = self._topology.document
         members = self._topology.members.values()
@@ -373,10 +341,7 @@ class TopologyRequests:
             self._impose(change, done)
 
     def recover(self, names: Collection[str], done: Callable[[Document | Failure], None]) -> None:
-        """Changes the topology to go on without the members that are down, even if these are a majority (T8).
-
-        It refuses unless `names` has exactly the members that are down.
-        """
+        """Goes on without the members that are down, even if they are a majority (T8). `names` has to name exactly those."""
         document = self._topology.document
         down = {member.name: node for node, member in self._topology.members.items() if not self._peers.is_up(node)}
         change = partial(recover, lost=set(down.values()))
@@ -402,10 +367,8 @@ class TopologyRequests:
     def _change_members(
         self, change: Change, decided: Callable[[Document], None], failed: Callable[[Failure], None]
     ) -> None:
-        """Proposes a change of the members, or fails at once with VotersDown if no majority of the voters is up.
-
-        VotersDown is reported before any other reason to refuse the change, because the operator has to restore a majority
-        before fixing anything else.
+        """Proposes a change of the members. VotersDown comes before any other refusal, because the operator has to restore a
+        majority before fixing anything else.
         """
         document = self._topology.document
         if document is not None and self._paxos.voters_up < document.majority():
@@ -455,10 +418,7 @@ class TopologyRequests:
         self._timer.wake()
 
     def _answer(self) -> None:
-        """Answers each waiting request once enough nodes have its document, or once its deadline has passed.
-
-        It runs at the end of an iteration of the event loop.
-        """
+        """Answers each waiting request once enough nodes have its document, or once its deadline has passed."""
         waiting = []
         while self._pending:  # An answer may add the next wait of its request.
             request = self._pending.pop(0)
@@ -473,10 +433,7 @@ class TopologyRequests:
             self._turn.next |= turn_end.TOPOLOGY_REQUESTS
 
     def _ask_members(self) -> float:
-        """Asks members for their present epoch, if they may lack the newest document that a client's request waits for.
-
-        Returns when to ask again.
-        """
+        """Asks for their epoch the members that may lack the newest document that a request waits for."""
         if self._pending:
             newest = max(request.epoch for request in self._pending)
             ask_for_epochs(self._peers, self._topology, self._behind(newest))
@@ -487,20 +444,14 @@ class TopologyRequests:
         return [node for node in self._topology.members if not self._paxos.has_document(node, epoch)]
 
     def _known_to_all(self, epoch: int) -> bool:
-        """Returns whether all members that are up have the document of this epoch, or a later one."""
         return not any(map(self._peers.is_up, self._behind(epoch)))
 
     def _known_to_owners(self, slots: range, epoch: int) -> bool:
-        """Returns whether a majority of the owners of each of these slots, in each data centre, has the document of this
-        epoch.
-        """
         return not self._lacking(slots, epoch)[0]
 
     def _lacking(self, slots: range, epoch: int) -> tuple[int, int]:
-        """Returns (needed, present) for the slot whose owners are furthest from a majority that has the document of `epoch`.
-
-        Each of the `slots` needs such a majority in each data centre. `needed` is the size of the majority, and `present` is
-        the number of owners there that have the document. Returns (0, 0) if no majority is missing.
+        """Returns the needed and the present number of owners with the document of `epoch`, in the slot and data centre that
+        are furthest from a majority. Returns (0, 0) if no majority is missing.
         """
         worst = 0, 0
         for number in sorted(self._topology.set_sizes(slots)):

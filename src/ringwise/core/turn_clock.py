@@ -35,13 +35,9 @@ CLOSE_MS = 100.0  # If no packet is lost, the close of a client follows its data
 
 
 class TurnClock:
-    """The time of the present *turn*, one iteration of the event loop, and what the node knows of its own slowness and of
-    clock skew.
+    """The time of the present turn, and what the node knows of its own slowness and of clock skew.
 
-    `wall_ms` has the milliseconds since 1970, for timestamps and expiry. `now_ms` is monotonic, for deadlines. `slowness` is
-    a factor from 1 up by which the node prolongs its timeouts while its timers run late. `uncertainty_ms` is how far another
-    member's clock may be from this node's. The clock ignores a sudden long jump of the machine's clock into the future, until
-    other members confirm the new time.
+    `wall_ms` counts from 1970, for stamps and expiry. `now_ms` is monotonic, for deadlines.
     """
 
     __slots__ = (
@@ -103,12 +99,7 @@ class TurnClock:
         self._majority_offset_ms = 0.0  # by the clocks of the others, while this one is wrong
 
     def begin(self, machine_ms: int, now_ms: float) -> float:
-        """Sets the times of a new turn from the machine's wall clock `machine_ms` and the monotonic clock `now_ms`. Returns
-        `machine_ms - now_ms`.
-
-        `wall_ms` does not follow the machine's clock if a majority of the members disagrees with that clock, or if that clock
-        has jumped forwards by more than `jump_max_ms`.
-        """
+        """Sets the times of a new turn from the machine's wall clock and the monotonic clock. Returns their difference."""
         # hot path
         self.machine_ms = machine_ms
         self.now_ms = now_ms
@@ -144,11 +135,7 @@ class TurnClock:
             self._resumed_ms = self.now_ms
 
     def note_slow_peer(self, slowness: float, timeout_ms: float) -> None:
-        """Notes the `slowness` that a peer reports while it works long on a request. This node then prolongs its own timeouts
-        by at least that factor.
-
-        The effect lasts for `slowness * timeout_ms` milliseconds, unless the peer reports again.
-        """
+        """Prolongs this node's timeouts by the `slowness` of a peer at long work, for one such prolonged timeout."""
         slowness = min(SLOWNESS_MAX, slowness)
         earlier, until_ms = self._peer_slowness
         if slowness >= earlier or until_ms <= self.now_ms + slowness * timeout_ms:
@@ -161,19 +148,14 @@ class TurnClock:
         return slowness if slowness > self.slowness and self.now_ms < until_ms else self.slowness
 
     def choose_sleep_ms(self, *, awaits_answers: bool) -> float:
-        """Returns how long the event loop may sleep before it runs the timers again. That is 0 if the node is slow and awaits
-        answers, and otherwise `sleep_ms_max`.
-
-        Running the timers often measures the node's slowness closely, which matters for the timeouts of those answers. A slow
-        node that awaits nothing sleeps, because many busy nodes on one machine would keep each other slow.
+        """Returns how long the event loop may sleep. A slow node that awaits answers does not sleep, so that it measures its
+        slowness closely. Otherwise it does, because many busy nodes on one machine would keep each other slow.
         """
         self._slept_ms = 0.0 if awaits_answers and self.slowness > SLOW_FROM else self.sleep_ms_max
         return self._slept_ms
 
     def note_pause(self) -> None:
-        """Notes that the process has been paused for long. `is_resuming` then becomes true for a while when the timers next
-        run, even if they run on time.
-        """
+        """Notes a long pause of the process, so that `is_resuming` follows the next run of the timers, even a punctual one."""
         self._was_paused = True
 
     def note_standstill(self, ended_ms: float, length_ms: float) -> None:
@@ -203,24 +185,16 @@ class TurnClock:
 
     @property
     def certain_ms(self) -> int:
-        """Returns the latest wall-clock time that the clocks of all members have reached: `wall_ms` minus the uncertainty."""
+        """Returns the latest wall-clock time that the clocks of all members have reached."""
         return self.wall_ms - self.uncertainty_ms
 
     @property
     def slowest_ms(self) -> int:
-        """Returns a wall-clock time that even the slowest clock of any member has reached. The result is `wall_ms` minus the
-        greatest known lag of a clock.
-
-        Unlike `certain_ms`, this also counts the lag of clocks that were slow in the past and have been corrected since.
-        """
+        """Returns a wall-clock time like `certain_ms`, but also counts the lag of slow clocks that were corrected since."""
         return self.wall_ms - (self.lag_ms(0) if self.slow_clocks else self.uncertainty_ms)
 
     def lag_ms(self, written_ms: int) -> int:
-        """Returns by how many milliseconds a member's clock may have been slow when that member computed an expiry at the
-        time `written_ms`.
-
-        The result includes slow clocks that have been corrected since. It is at least `uncertainty_ms`.
-        """
+        """Returns how slow a member's clock may have been when it computed an expiry at `written_ms`, even if corrected since."""
         return max([self.uncertainty_ms, *(lag_ms for lag_ms, until_ms in self.slow_clocks if written_ms <= until_ms)])
 
     def correct(self, right_ms: float, skew_ms: int) -> None:
@@ -242,9 +216,7 @@ class TurnClock:
         self.begin(self.machine_ms, self.now_ms)
 
     def confirm(self, wall_ms: int, offset_max_ms: int) -> bool:
-        """Accepts a jump of the machine's clock that was ignored so far, if another member confirms the new time. The
-        member's time `wall_ms` has to be within `offset_max_ms` of the machine's clock. Returns whether a jump was accepted.
-        """
+        """Accepts an ignored jump if a member's time `wall_ms` is within `offset_max_ms` of the machine's, and says if it did."""
         if not self.jumped or abs(self.machine_ms - wall_ms) > offset_max_ms:
             return False
         self._offset_ms = None

@@ -46,12 +46,7 @@ WITHIN_A_TURN = WAITERS - 1  # a long turn runs these from time to time
 
 
 class TurnEnd:
-    """Runs deferred work at the end of each iteration of the event loop. The work has *phases* in a fixed order, such as
-    appending to the commit log and then sending acknowledgements. A phase runs only if a protocol has asked for it by adding
-    it to `asked`.
-
-    A set of phases is an integer with one bit for each, because hot paths add to it.
-    """
+    """Runs the phases that protocols have added to `asked`. A set of phases is an integer, because hot paths add to it."""
 
     __slots__ = ("_calls", "_gathered", "asked", "next")
 
@@ -77,9 +72,7 @@ class TurnEnd:
         self._calls[phase] = call
 
     def run(self, phases: int = ALL) -> None:
-        """Runs those of the `phases` that are in `asked`, until none is left. A running phase may ask for further phases. The
-        next to run is always the one that comes first in the fixed order.
-        """
+        """Runs those of `phases` that are asked for, until none is left. A running phase may ask for further ones."""
         # hot path
         if self.next:
             self.asked = self.asked | self.next

@@ -42,12 +42,7 @@ def never() -> bool:
 
 
 class Job:
-    """Lets one piece of background work wait for times, callbacks and the replies of peers. The work runs on a *fiber*, which
-    is a greenlet.
-
-    A *question* is an object that stands for one request to a node, and receives the reply. It is *open* while a reply may
-    still come. `Jobs` creates the jobs (registry.py). Each method that waits may raise Cancelled.
-    """
+    """Lets one piece of work wait for times, callbacks and the replies of peers. Each method that waits may raise Cancelled."""
 
     def __init__(self, peers: Peers, topology: Topology, fibers: Fibers, posted: PostedQuestions, timer: Timer) -> None:
         self.peers = peers
@@ -93,9 +88,8 @@ class Job:
         self.wait_until(never, self._now.now_ms + delay_ms)
 
     def wait(self, request: Callable[[Callable[..., None]], object]) -> Any:
-        """Calls `request` with a callback, waits until the callback is called, and returns the callback's argument.
-
-        An argument that is an exception is raised instead. `request` must make sure that the callback is called eventually.
+        """Calls `request` with a callback, which has to be called eventually, and waits for that. Returns the callback's
+        argument, or raises it if it is an exception.
         """
         outcomes: list[object] = []
 
@@ -110,11 +104,9 @@ class Job:
         return outcomes[0]
 
     def next_ended[T](self, questions: dict[NodeId, Question[T]], until_ms: float) -> Question[T] | None:
-        """Removes a question that is no longer open from `questions`, and returns it. Returns None if all are still open.
+        """Removes and returns a question that is no longer open. If there is none, it pauses once, and may then return None.
 
-        If all are open at first, the job pauses once, at most until `until_ms`. A caller should test its own deadline only
-        after it has got None. That way, the caller takes all replies that have arrived, even if this process was frozen
-        beyond the deadline (B3).
+        Test a deadline only after getting None. That way, a process that was frozen beyond it still takes all replies (B3).
         """
         if all(each.is_open for each in questions.values()):
             self.pause(until_ms)
@@ -122,11 +114,8 @@ class Job:
         return None if node is None else questions.pop(node)
 
     def list_rows(self, request: Callable[[Callable[..., None]], bool]) -> tuple[list[tuple[bytes, bytes]] | None, int]:
-        """Asks the store to list rows, and waits for the result. Returns the rows, and the cursor at which the listing has
-        stopped. The rows are None if the store could not read them.
-
-        `request` takes a callback and starts the listing. It returns False if the store is too busy, and is then called again
-        after a pause.
+        """Waits for a listing of the store, and returns its rows (None if unreadable) and the cursor at which it has stopped.
+        `request` starts the listing, and is called again later if it returns False.
         """
         pages: list[tuple[Any, int]] = []
 
@@ -140,10 +129,8 @@ class Job:
         return pages[0]
 
     def for_each[T](self, work: Callable[[T], None], items: Iterable[T], at_once: int) -> None:
-        """Runs `work` for each item on a fiber of its own, at most `at_once` at a time, and waits until all calls have ended.
-
-        `work` must wait through `fibers.wait`, not through the methods of this job. Every call of `work` must eventually
-        return.
+        """Runs `work` for each item on a fiber of its own, at most `at_once` at a time, and waits for all of them. `work` has
+        to return eventually, and must wait through `fibers.wait`, not through this job.
         """
         running = 0
 
@@ -165,11 +152,7 @@ class Job:
     def ask[A: Answer](
         self, peer: NodeId, message: Message, kind: type[A], *, background: bool = False, in_parts: bool = False
     ) -> PeerQuestion[A]:
-        """Sends a peer a request, and returns the question that will get the reply of type `kind`. Does not wait.
-
-        A `background` question has no deadline, so a slow reply never marks the peer as unresponsive. With `in_parts`, the
-        question stays open for further replies after the first.
-        """
+        """Sends a peer a request, and returns its question. With `in_parts`, that stays open for further replies."""
         return self.ask_each([peer], message, kind, background=background, in_parts=in_parts)[0]
 
     def ask_each[A: Answer](
@@ -191,28 +174,19 @@ class Job:
         return questions
 
     def ask_on_same_topology[A: Answer](self, peer: NodeId, message: Message, kind: type[A]) -> PeerQuestion[A]:
-        """Sends a peer a request with a deadline, and returns the question that will get its reply.
-
-        A refusal because the two nodes have different topology documents does not count as the reply. If the peer is behind,
-        it gets the document and then the request again. If this node is behind, the question stays open.
-        """
+        """Like `ask`, but a refusal because the two nodes have different topology documents does not count as the reply."""
         request_id: int = message.id  # type: ignore[union-attr]
         question = SameTopologyQuestion(self._asker(), peer, request_id, encode(message), kind, False, False)
         question.send()
         return question
 
     def post(self, peer: NodeId, request_id: int, message: Message) -> Question[Any]:
-        """Sends a peer a message over any link, and returns the question that will get the reply through `Jobs.receive`.
-
-        The job does not hear if the message is lost.
-        """
+        """Sends a message over any link. Its question gets the reply through `Jobs.receive`, and never hears of a loss."""
         self.peers.post_over_any_link(peer, message)
         return PostedQuestion(self._asker(), peer, request_id, self._posted)
 
     def expect(self, node: NodeId) -> Question[Any]:
-        """Returns an open question without sending any request. The caller must arrange that the reply of `node` is passed to
-        the question's method `take`.
-        """
+        """Returns an open question without sending anything. The caller has to pass the reply of `node` to its `take`."""
         return Question(self._asker(), node)
 
     def close_questions(self) -> None:

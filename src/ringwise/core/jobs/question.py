@@ -21,7 +21,7 @@ from ringwise.core.peers.topology_sync import sync_topology
 
 
 class Asker(NamedTuple):
-    """Gives a `Question`, which is a request to one node, access to the background job that has asked it."""
+    """What a question needs of the job that has asked it."""
 
     peers: Peers
     topology: Topology
@@ -30,11 +30,7 @@ class Asker(NamedTuple):
 
 
 class Question[T]:
-    """Stands for one request of a background job to one node, and keeps the reply until the job looks at it.
-
-    A question is *open* while a reply may still come. This base class sends nothing, and gets its reply through `take`. It
-    serves, for example, for a request of this node to itself.
-    """
+    """A question is *open* while a reply may still come. This base class sends nothing, and gets its reply through `take`."""
 
     def __init__(self, asker: Asker, peer: NodeId) -> None:
         self._asker = asker
@@ -44,12 +40,10 @@ class Question[T]:
 
     @property
     def reply(self) -> T | None:
-        """Returns the first reply, or None if none has come."""
         return self.replies[0] if self.replies else None
 
     @property
     def is_open(self) -> bool:
-        """Returns whether a reply may still come."""
         return self in self._asker.open_questions
 
     def take(self, reply: T) -> None:
@@ -68,11 +62,7 @@ PostedQuestions: TypeAlias = dict[tuple[NodeId, int], Question[Any]]  # by peer 
 
 
 class PostedQuestion[T](Question[T]):
-    """Waits for a peer's reply that may come over any link, and that the network layer does not match with its request.
-
-    The question registers itself in the dict `posted`, by peer and request id. `Jobs.receive` looks it up there to deliver
-    the reply.
-    """
+    """A question whose reply may come over any link. `Jobs.receive` finds it in `posted`."""
 
     def __init__(self, asker: Asker, peer: NodeId, request_id: int, posted: PostedQuestions) -> None:
         super().__init__(asker, peer)
@@ -87,11 +77,7 @@ class PostedQuestion[T](Question[T]):
 
 
 class PeerQuestion[A: Answer](Question[A], Request):
-    """Sends a peer one encoded request, `frame`, on behalf of a background job, and keeps the reply for that job.
-
-    A `background` question has no deadline. With any other question, a peer that does not answer in time is marked as
-    unresponsive. A closed question takes no further reply.
-    """
+    """A question that sends a peer the encoded request `frame`, in the foreground or in the background."""
 
     def __init__(
         self, asker: Asker, peer: NodeId, request_id: int, frame: bytes, kind: type[A], background: bool, in_parts: bool
@@ -110,10 +96,8 @@ class PeerQuestion[A: Answer](Question[A], Request):
         return super().is_open and self._asker.peers.links.get(self.peer) is self._link
 
     def send(self) -> None:
-        """Sends the request, and discards any replies to an earlier sending.
-
-        If the request cannot be sent, the question is closed. It stays open, though, if it is a `background` question that
-        was sent over the same link before, because that sending may still get a reply.
+        """Sends the request, and discards the replies to an earlier sending. If it cannot be sent, the question is closed,
+        unless it is in the background and an earlier sending over the same link may still get a reply.
         """
         peers = self._asker.peers
         link = peers.links.get(self.peer)
@@ -161,11 +145,10 @@ class PeerQuestion[A: Answer](Question[A], Request):
 
 
 class SameTopologyQuestion[A: Answer](PeerQuestion[A]):
-    """Sends a peer a request on behalf of a background job, and keeps waiting if the peer refuses because the two nodes have
-    different topology documents (T5).
+    """A question that stays open if the peer refuses it because their topology documents differ (T5).
 
-    If the peer's document is older, the peer gets this node's document and then the request again. If this node's document is
-    older, the peer sends its own document. The arrival of that document resumes the job.
+    A peer that is behind gets the document, and the request again. One that is ahead sends its document, which resumes the
+    job.
     """
 
     def take(self, reply: A) -> None:
@@ -178,9 +161,7 @@ class SameTopologyQuestion[A: Answer](PeerQuestion[A]):
 
 
 def refusals_in(message: Answer) -> set[int]:
-    """Returns the error codes with which a reply refuses a whole request, or single keys of the request
-    (core/peers/refusals.py).
-    """
+    """Returns the codes of core/peers/refusals.py with which a reply refuses a whole request, or single keys of it."""
     refused: int | list[tuple[int, int]] = getattr(message, "refused", 0)
     if isinstance(refused, list):
         return {code for _, code in refused}

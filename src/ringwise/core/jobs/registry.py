@@ -22,12 +22,7 @@ from ringwise.core.peers.requests import Peers
 
 
 class Jobs:
-    """Starts and tracks the jobs of one node. A *job* is background work that runs on a *fiber* (a greenlet), so that it can
-    wait for peers and timers.
-
-    A *short job* comes from `start`, and ends when its work returns. A *question* is a job's request to one node, which
-    receives that node's reply.
-    """
+    """Starts and tracks the jobs of one node."""
 
     def __init__(self, peers: Peers, topology: Topology, fibers: Fibers) -> None:
         self.peers = peers
@@ -41,37 +36,23 @@ class Jobs:
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether no running job holds a record that it may still store or send.
-
-        Such a record could bring a deleted key back, so tombstones are collected only when no job holds one (V8).
-        """
+        """Returns whether no running job holds a record that it may still store or send, and so undo a deletion (V8)."""
         return not any(holds_records() for holds_records in self._under_way.values())
 
     def start(self, work: Callable[[Job], None], *, holds_records: HoldsRecords = always) -> None:
-        """Starts `work` as a short job on a new fiber, and returns as soon as `work` ends or waits for the first time.
-
-        `holds_records` returns whether the job currently holds a record that it may still store or send. Tombstone collection
-        waits for a moment in which no job holds one. So jobs that clients start all the time must hold none, or that moment
-        would never come.
+        """Runs `work` as a short job, until it ends or first waits. Jobs that clients start all the time must hold no records,
+        or tombstone collection would never find a quiescent moment.
         """
         self.fibers.start(self._run_short, work, holds_records)
 
     def plan(self, plan: Callable[[], float], *, holds_records: HoldsRecords = always) -> PlannedJob:
-        """Returns a job that lasts as long as the node. The job's timer calls the function `plan` to decide what the job
-        should be doing.
-
-        That function calls the job's `run` or `cancel`, and returns the time at which it wants to be called again. It is also
-        called whenever a piece of work has ended. `holds_records` returns whether the running work holds a record that it may
-        still store or send, which delays tombstone collection.
+        """Returns a job that lasts as long as the node. `plan` calls the job's `run` or `cancel`, and returns when it wants to
+        be called again. It is also called whenever a piece of work has ended.
         """
         return PlannedJob(self, plan, holds_records)
 
     def run(self, job: Job, work: Callable[[], None], holds_records: HoldsRecords) -> None:
-        """Runs a job's work on the current fiber, and closes the job's questions afterwards. Cancelled ends the work without
-        an error.
-
-        Every job runs its work through this method, so that `is_quiescent` can call the `holds_records` of all running work.
-        """
+        """Runs a job's work on the current fiber, and then closes its questions. Cancelled ends the work without an error."""
         self._under_way[job] = holds_records
         try:
             with suppress(Cancelled):
@@ -81,16 +62,12 @@ class Jobs:
             job.close_questions()
 
     def receive(self, peer: NodeId, request_id: int, reply: object) -> None:
-        """Passes a peer's reply to the question that `Job.post` has created for this request. Ignores the reply if that
-        question is closed.
-        """
+        """Passes a peer's reply to the question from `Job.post`, if that is still open."""
         if (question := self.posted.get((peer, request_id))) is not None:
             question.take(reply)
 
     def apply_topology(self) -> None:
-        """Resumes all short jobs after a change of the topology, so that a job whose questions are now outdated asks again at
-        once (T5).
-        """
+        """Resumes all short jobs, so that those whose questions are now outdated ask again at once (T5)."""
         for job in list(self._short):
             job.resume()
 
@@ -109,11 +86,7 @@ class Jobs:
         return min((job.due_ms for job in self._short), default=inf)
 
     def _resume_others(self) -> float:
-        """Resumes the short jobs whose pauses have not ended yet, so that they check again what they wait for.
-
-        This timer callback returns infinity, so it never schedules itself. It runs only when `Timers.wake_all` wakes all
-        timers, as when a peer comes or goes.
-        """
+        """Lets the short jobs whose pauses have not ended test their conditions again. Only `Timers.wake_all` causes this."""
         now_ms = self.peers.now.now_ms
         for job in [job for job in self._short if job.due_ms > now_ms]:
             job.resume()
@@ -121,11 +94,7 @@ class Jobs:
 
 
 class PlannedJob(Job):
-    """Runs background work for as long as the node lives, one piece at a time.
-
-    A timer calls the function `plan`, which chooses the work by calling `run` or `cancel`. The work must wait only through
-    the methods of this job.
-    """
+    """A job whose plan chooses one piece of work at a time. The work must wait only through the methods of this job."""
 
     def __init__(self, jobs: Jobs, plan: Callable[[], float], holds_records: HoldsRecords) -> None:
         super().__init__(jobs.peers, jobs.topology, jobs.fibers, jobs.posted, jobs.peers.timers.add(self._go_on))

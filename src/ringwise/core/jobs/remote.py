@@ -17,9 +17,7 @@ from ringwise.core.timers import SOON
 
 
 class RemoteFailed(Exception):
-    """Is raised when a background job cannot get an answer from a peer at present. `refusal` is the peer's error code if the
-    peer has refused the request, and otherwise 0.
-    """
+    """A job cannot get an answer from a peer at present. `refusal` is the peer's code if it has refused, and otherwise 0."""
 
     def __init__(self, refusal: int = 0) -> None:
         super().__init__(refusal)
@@ -35,18 +33,10 @@ class NoAnswer(RemoteFailed):
 
 
 class Remote:
-    """Lets a background job send requests to one peer and wait for the answers. All requests use the link that the peer had
-    when this object was made.
-
-    The constructor and all methods that wait may raise RemoteFailed.
-    """
+    """A job's dialogue with one peer, over one link. The constructor and all methods that wait may raise RemoteFailed."""
 
     def __init__(self, job: Job, peer: NodeId, patience_ms: float, check: Callable[[], None] = lambda: None) -> None:
-        """Binds `job` to the peer's present link, or raises PeerDown if there is no link.
-
-        Each answer may take up to `patience_ms`. `check` is called whenever the job wakes from a wait. It can raise
-        RemoteFailed to make the job give up.
-        """
+        """Each answer may take `patience_ms`. `check` is called after each wait, and may raise RemoteFailed to give up."""
         if peer not in job.peers.links:
             raise PeerDown
         self.job = job
@@ -60,11 +50,8 @@ class Remote:
     def ask[A: Answer](
         self, kind: Callable[..., messages.Message], answer: type[A], *fields: object, **options: object
     ) -> Callable[[], A]:
-        """Sends the peer a request of the message class `kind`, and returns a function that waits for the answer. So a caller
-        can ask several peers before it waits for any.
-
-        The message is built from a new request id, the topology's epoch, and then `fields` and `options`. `answer` is the
-        class of the expected answer.
+        """Sends a request, and returns a function that waits for the answer. So a caller can ask several peers before it
+        waits. The message of the class `kind` is built from a new id, the topology's epoch, `fields` and `options`.
         """
         question = self._send(kind, *fields, **options)
 
@@ -82,11 +69,10 @@ class Remote:
         return 0 if self._question is None else len(self._question.frame)
 
     def read(self, row_keys: list[bytes], digests: list[bytes]) -> Iterator[dict[int, bytes | None]]:
-        """Asks the peer for its records of these keys, but only for those whose checksums differ from `digests`. Returns an
-        iterator that waits for each part of the answer.
+        """Asks for the peer's records whose checksums differ from `digests`. All keys must be of one bucket. Call `close`
+        after.
 
-        Each part maps indexes into `row_keys` to the peer's records, or to None where the peer has refused the key. All row
-        keys must have the same bucket prefix. The caller has to call `close` afterwards.
+        The iterator waits for each part of the answer, which maps ordinals to records, or to None for a refused key.
         """
         slots = list(map(slot_of_row, row_keys))
         question = self._send(messages.Read, False, slots, row_keys, digests, background=True)

@@ -37,10 +37,7 @@ class AbandonedWrites:
             sink.failed(index, Abandoned())
 
     def holds(self, sink: Sink, again: Work) -> bool:
-        """Returns whether the abandoned write of this sink has to be asked about again. If so, `again` is called then.
-
-        A forwarded write is never held, because its sender sends it again.
-        """
+        """Returns whether an abandoned write is held, to call `again` later. A forwarded one never is: its sender repeats it."""
         if self._now.now_ms >= self._now.closes_until_ms or sink.is_forwarded():
             return False
         self._held.append(again)
@@ -48,9 +45,7 @@ class AbandonedWrites:
         return True
 
     def in_line(self, name: bytes, go_on: Work) -> None:
-        """Lets the next of the operations go on that have waited under `name`, such as a key. If an earlier one of them is
-        held, this one waits behind it (B1).
-        """
+        """Lets an operation go on that has waited under `name`, such as a key, unless it has to follow one that is held (B1)."""
         if name in self._lines:
             self._held.append(go_on)
             return

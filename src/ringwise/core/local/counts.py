@@ -29,11 +29,7 @@ class Counts(NamedTuple):
 
 
 def pack(row_key: bytes, record: bytes, life: Lifetime) -> int:
-    """Returns what one record adds to a store's counts of records, keys, bytes and expiring keys.
-
-    The result is one integer with a bit field for each count, so that one addition updates all counts. An absent record (b"")
-    gives 0.
-    """
+    """Returns what one record adds to the packed counts. An absent record (b"") gives 0."""
     if not record:
         return 0
     if not life.ends_ms and size_of(record) <= TOMBSTONE_BYTES:
@@ -45,10 +41,7 @@ def pack(row_key: bytes, record: bytes, life: Lifetime) -> int:
 
 
 def unpack(packed: int) -> Counts:
-    """Splits an integer that is a sum of results of `pack` into its counts of records, keys, bytes and expiring keys.
-
-    A count can be negative until the background scrub has corrected it. Such a count is returned as 0.
-    """
+    """Returns the counts in a packed sum. A count can be negative until the scrub has corrected it, and is then given as 0."""
     fields = []
     for bits in (_BITS, _BITS, _BITS, _ENDS_BITS):
         packed, field = divmod(packed + (1 << bits - 1), 1 << bits)
@@ -58,20 +51,12 @@ def unpack(packed: int) -> Counts:
 
 
 def keys_in(packed: int) -> int:
-    """Returns the number of keys from an integer in which `pack` has put several counts as bit fields.
-
-    It is faster than `unpack`, but returns a huge number if the count is negative.
-    """
+    """Returns the number of keys faster than `unpack` does, but gives a huge number if the count is negative."""
     return packed >> _KEYS_AT & (1 << _BITS) - 1
 
 
 def are_equal(packed: int, other: int) -> bool:
-    """Returns whether two integers that `pack` has built have the same counts of records, keys and expiring keys, and the
-    same sum of expiry times.
-
-    It ignores their byte counts, because the size of a large collection is only an estimate while the collection is in
-    memory.
-    """
+    """Compares two packed counts without their sizes, because that of a large collection in memory is only an estimate."""
     return not (packed - other) % (1 << SIZE_AT)
 
 

@@ -40,11 +40,7 @@ class _StaleSlot:
 
 
 class Eviction:
-    """Evicts records to keep this node's `memory` buckets, which serve as caches, within their limits. It also evicts the
-    keys of *stale* slots, in which this node may have missed writes.
-
-    A *turn* is one iteration of the event loop.
-    """
+    """Keeps the `memory` buckets within their limits, and evicts *stale* slots, in which this node may have missed writes."""
 
     def __init__(self, shared: SharedState, hints_of: Callable[[bytes], list[NodeId]], started_ms: int) -> None:
         self._shared = shared
@@ -100,11 +96,8 @@ class Eviction:
                 self.evict_slot(bucket.prefix, slot, lambda: None)
 
     def doubt(self) -> None:
-        """Makes anti-entropy compare the `memory` buckets with all peers again, by forgetting which peers it has compared
-        (R5).
-
-        Call it when this node may have missed a write for which no hint exists, for example because the write's coordinator
-        has died.
+        """Makes repair compare the `memory` buckets with all peers again (R5). Call it when this node may have missed a write
+        for which no hint exists, for example because its coordinator has died.
         """
         self.compared = set()
 
@@ -116,11 +109,7 @@ class Eviction:
         return min(upto, self._marks.upto(row_key)) if self._peers.me in self._topology.serving[slot] else upto
 
     def may_be_overwritten(self, slot: int, row_key: bytes, record: bytes) -> bool:
-        """Returns whether `record` may be outdated, because this node may have evicted a later write of the same key.
-
-        That is so if `record` is older than the newest record that may have been evicted from the slot. The record of a
-        linearizable key never counts as outdated.
-        """
+        """Returns whether this node may have evicted a later write of the key. That is never so for a linearizable key."""
         upto = self.may_lack_upto(slot, row_key)
         return bool(state_of(record)) and is_evictable(record) and versions.max_stamp(record) < upto
 
@@ -134,7 +123,6 @@ class Eviction:
 
     def evict_outdated(self, slot: int, row_key: bytes, record: bytes) -> None:
         """Evicts a record that lacks a write, and names it to the other owners, because it may have reached them in an update.
-
         An owner that cannot be reached compares its keys when the link is back.
         """
         self.evict(slot, row_key, record)
@@ -155,17 +143,12 @@ class Eviction:
             self.evict(message.slot, row_key, record)
 
     def has_evicted_missed_write(self, row_key: bytes) -> bool:
-        """Returns whether this node has evicted a write of the key that hinted handoff has yet to deliver to another owner.
-
-        Call it only for a key that has no record here. The result is True if the key is in a `memory` bucket that has
-        evicted something, and this node has a hint for the key.
-        """
+        """Returns whether this node has evicted a write for which it still has a hint. The key must have no record here."""
         return is_memory_row(row_key) and bool(self._hints_of(row_key) and self._marks.upto(row_key))
 
     def evict_slot(self, prefix: bytes, slot: int, then: Callable[[], None]) -> None:
-        """Evicts a bucket's keys in one slot in the background, apart from linearizable ones.
-
-        `then` is called in the turn that logs the last eviction.
+        """Evicts a bucket's keys in a slot, except linearizable ones. `then` is called in the turn that logs the last
+        eviction.
         """
         self._stale.append(_StaleSlot(prefix, slot, slot << POSITION_BITS, then))
         self._timer.wake()
@@ -205,9 +188,7 @@ class Eviction:
             stale.then()
 
     def apply_rules(self, fresh: Collection[bytes]) -> None:
-        """Tells the store which buckets have the engine `memory` now, and what their limits are. `fresh` has the key prefixes
-        of the buckets that were just created or emptied.
-        """
+        """Tells the store the `memory` buckets and their limits. `fresh` has the prefixes of new or emptied buckets."""
         rules = self._buckets.memory_rules()
         if rules or self.has_buckets:
             self._store.set_memory_buckets(rules, fresh)
@@ -217,9 +198,8 @@ class Eviction:
             self._turn.asked |= turn_end.EVICTION
 
     def end_turn(self) -> None:
-        """Evicts records while a `memory` bucket is above its limit, but only a bounded number in one turn.
-
-        It runs after the turn's writes are in the commit log. So the log has each eviction after the write that it evicts.
+        """Evicts a bounded number of records while a bucket is above its limit. It runs after the turn's writes are logged, so
+        the log has each eviction after the write that it evicts.
         """
         store = self._store
         keys = store.memory_keys

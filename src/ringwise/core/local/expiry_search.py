@@ -15,8 +15,6 @@ SETTLE_MS = 100  # at most, until it takes up the writes that have come meanwhil
 
 
 class ExpirySearch:
-    """Runs the store's search for expired keys, and reports what it finds to several listeners."""
-
     def __init__(self, store: Store, topology: Topology, timers: Timers) -> None:
         self._store = store
         self._topology = topology
@@ -25,10 +23,7 @@ class ExpirySearch:
         self._timer = timers.add(self._go_on)
 
     def listen(self, listener: ExpiredCallback, buckets: Collection[int]) -> None:
-        """Sets the numbers of the buckets whose expired keys a listener wants. With no numbers, the listener is removed.
-
-        A listener may also get the keys that other listeners want.
-        """
+        """Sets the buckets whose expired keys a listener wants. It may also get the keys that other listeners want."""
         self._listeners = {each: wanted for each, wanted in (self._listeners | {listener: buckets}).items() if wanted}
         numbers = {number for wanted in self._listeners.values() for number in wanted}
         self._store.watch_expiries(frozenset(number.to_bytes(BUCKET_NUMBER_BYTES) for number in numbers))

@@ -6,11 +6,7 @@ from collections.abc import Iterable
 
 
 class GuardedKeys(dict[bytes, int]):
-    """The keys for which this node accepts no plain SET at present, because a linearizable update may be about to change
-    them.
-
-    It maps each row key to the number of times that it was added and not yet removed.
-    """
+    """Maps each guarded row key to the number of times that it was added and not yet removed."""
 
     def add(self, row_key: bytes) -> None:
         self[row_key] = self.get(row_key, 0) + 1

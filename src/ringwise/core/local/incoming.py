@@ -23,29 +23,20 @@ Put: TypeAlias = Callable[[int, bytes, bytes, bytes], object]
 
 
 def successor(_local: bytes, record: bytes) -> bytes:
-    """Returns `record` unchanged. It replaces the merge function when the incoming `record` is known to include every write
-    of this node's own record, `_local`.
-    """
+    """Stands in for the merge when `record` is known to include every write of this node's own record."""
     return record
 
 
 class IncomingRecords:
-    """Merges incoming records into this node's own, and stores the results.
-
-    The records come from other nodes, or from transactions on which the owners have agreed.
-    """
+    """Merges incoming records into this node's own, and stores the results."""
 
     def __init__(self, journal: Journal, late_writes: LateWrites) -> None:
         self._journal = journal
         self._late_writes = late_writes
 
     def store_successors(self, chunk: Chunk, encoded: bytes, only_absent: bool = False) -> list[int]:
-        """Stores those records of `chunk`, a batch from another node, that need no merge. Returns the indexes of the other
-        records, which the caller has to pass to `store`.
-
-        Each record comes with the checksum of its predecessor. It needs no merge if that predecessor is this node's present
-        record of the key, or if the key has no record here. With `only_absent`, only the second case counts. `encoded` has
-        the bytes from which `chunk` was decoded.
+        """Stores the records of `chunk` that need no merge, as `Journal.store_chunk` does. Returns the ordinals of the others,
+        which the caller has to pass to `store`.
         """
         # hot path
         return self._journal.store_chunk(chunk, encoded, only_absent)
@@ -59,10 +50,8 @@ class IncomingRecords:
         merge: Merge = versions.merge,
         put: Put | None = None,
     ) -> bytes:
-        """Merges `record` into `local`, which is this node's present record of the key. Stores the result, and returns it.
-
-        If `put` is given, it is called to store the result, for example as part of a batch of writes. Raises PageUnreadable
-        if a part of a large collection cannot be read from the disk. The key's record is unchanged then.
+        """Merges `record` into this node's record `local`, stores the result by `put` or the journal, and returns it. Raises
+        PageUnreadable, and changes nothing, if a page of a large collection cannot be read.
         """
         # hot path
         state = merge(local, record)

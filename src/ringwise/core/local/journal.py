@@ -22,12 +22,7 @@ ROW_BYTES_MAX = 16 * 1024  # A larger record begins a new chunk.
 
 
 class Journal:
-    """Puts records into the memtable at once, and appends them to the commit log at the end of the *turn*, the present
-    iteration of the event loop.
-
-    A *row* has a slot, a key, the checksum of the key's previous record (its *base*), and the new record. A *chunk* is a
-    batch of rows, as the log and the messages between nodes carry it.
-    """
+    """Stores and logs *rows*. A row has a slot, a row key, the checksum of the previous record (its *base*), and the new one."""
 
     def __init__(self, store: Store, turn: TurnEnd) -> None:
         self._store = store
@@ -44,9 +39,7 @@ class Journal:
         self.on_commit: Callable[[list[bytes]], None] | None = None  # gets all chunks, while keys are tracked (R18)
 
     def log_staged(self, chunk: bytes) -> None:
-        """Queues an encoded chunk for this turn's append to the log. The caller has already put the chunk's records into the
-        memtable, by the method `stage`.
-        """
+        """Queues an encoded chunk for this turn's append. The caller has already passed its records to `stage`."""
         self.entries.append(chunk)
         self.turn.asked |= turn_end.LOG
 
@@ -65,13 +58,11 @@ class Journal:
     def store(
         self, slot: int, row_key: bytes, base: bytes | None, record: bytes, *, first: bool = False, chunk: bytes = b""
     ) -> None:
-        """Puts a record into the memtable, and queues it for this turn's append to the log.
+        """Puts a record into the memtable, and queues it for this turn's append. Raises PageUnreadable before any change.
 
-        `base` is None if the key's previous record cannot be read. `first` logs the row before all others of this turn. Hints
-        use `first`, so that a crash amid the append cannot leave a record that is kept for another node without its hint.
-        `chunk` may give the row in encoded form.
-
-        Raises PageUnreadable if a part of a large collection cannot be read from the disk. Nothing has changed then.
+        `base` is None if the previous record cannot be read. `chunk` may give the row in encoded form. `first` logs the row
+        before all others of this turn, so that a crash amid the append cannot leave a record for another node without its
+        hint.
         """
         logged = record if chunk or type(record) is bytes else self._as_logged(slot, row_key, base or b"", record)
         self.stage(slot, row_key, base, record)
@@ -87,12 +78,7 @@ class Journal:
             entries.append(chunk or [row])
 
     def store_vote(self, slot: int, row_key: bytes, base: bytes, row: bytes) -> None:
-        """Puts `row`, the record of a Paxos vote (step_rows.py), into the memtable, and queues it for this turn's append to
-        the log.
-
-        It is a faster form of `store`. It needs fewer checks, because a vote is never a large collection, and no blocking
-        command such as BLPOP waits for one.
-        """
+        """A faster `store` for the row of a vote (step_rows.py), which is never a large collection, and which nobody awaits."""
         # hot path
         self._store.put(slot, row_key, base, row)
         votes = self._votes
@@ -104,11 +90,8 @@ class Journal:
         votes.append((slot, row_key, base, row))
 
     def _as_logged(self, slot: int, row_key: bytes, base: bytes, record: bytes) -> bytes:
-        """Returns the bytes to log for a large record: only its differences from the record with the checksum `base` if these
-        are known, and otherwise the whole record.
-
-        A large collection whose differences are unknown is not written out whole, if it has pages (blocks of members) on the
-        disk. The result then refers to those pages, and contains only the pages that are not on the disk yet (S10).
+        """Returns the bytes to log for a large record: its differences from `base` if they are known, and otherwise all of it.
+        For a collection in pages, that leaves out the pages that are on the disk already (S10).
         """
         state = collection_in(record)
         may_page = state is not None and self._store.writes_pages and may_have_pages(row_key)
@@ -121,11 +104,8 @@ class Journal:
         return encode_head(record, state.trees, generation)
 
     def store_chunk(self, chunk: Chunk, encoded: bytes, only_absent: bool = False) -> list[int]:
-        """Stores and logs each row of a chunk whose base matches this node's present record, or whose key has no record here.
-        Returns the indexes of the other rows.
-
-        With `only_absent`, it stores only the rows whose keys have no record. `encoded` has the bytes from which `chunk` was
-        decoded.
+        """Stores and logs each row whose key has no record here, or, unless `only_absent`, has the row's base as its record.
+        Returns the ordinals of the other rows. `encoded` has the bytes from which `chunk` was decoded.
         """
         # hot path
         if only_absent:
@@ -144,9 +124,7 @@ class Journal:
         return others
 
     def remove(self, rows: Sequence[tuple[int, bytes, bytes]]) -> None:
-        """Removes records from the store, and logs the removals. Each item of `rows` has a slot, a row key and the record to
-        remove.
-        """
+        """Removes records, and logs that. Each item of `rows` has a slot, a row key and the record to remove."""
         # hot path
         for _, of_bucket in groupby(rows, lambda row: row[1][:BUCKET_BYTES]):
             slots, row_keys, present = zip(*of_bucket, strict=True)
@@ -156,10 +134,7 @@ class Journal:
             self.turn.asked |= turn_end.LOG
 
     def commit(self) -> None:
-        """Appends everything that this turn has stored to the commit log, in one call.
-
-        If that fails, nothing is raised: the store's `failed` is set, and the operations that rely on the append are refused.
-        """
+        """Appends all that this turn has stored to the log, in one call. If that fails, it only leaves `store.failed` set."""
         chunks = [each if isinstance(each, bytes) else encode_rows(each) for each in self.entries]
         if self.first:
             chunks.insert(0, encode_rows(self.first))

@@ -29,21 +29,12 @@ _ROW_KEY_AT = len(LATE) + CHECKSUM_BYTES
 
 
 def written_row(key: bytes) -> bytes:
-    """Returns the row key of the client's key to which a late write belongs. `key` names the separate row that holds the late
-    write.
-
-    A *late write* was acknowledged without Paxos although its key had become linearizable, and is kept aside until the owners
-    agree on it.
-    """
+    """Returns the row key of the client's key, given the key of the row that holds a late write of it."""
     return key[_ROW_KEY_AT:]
 
 
 class LateWrites:
-    """Keeps *late writes*: writes that were acknowledged without Paxos, although their key had become linearizable.
-
-    A linearizable record does not merge with such a write. So each is kept in a row of its own, until it is handed over to
-    the key's owners and they have agreed on it.
-    """
+    """Keeps *late writes*: writes that were acknowledged without Paxos, although their key had become linearizable."""
 
     def __init__(self, journal: Journal, dots: DotSource, synced_log: SyncedLog) -> None:
         self._synced_log = synced_log
@@ -54,9 +45,7 @@ class LateWrites:
         self._journal = journal
 
     def keep(self, row_key: bytes, state: bytes) -> None:
-        """Stores `state`, a record that was written to a linearizable key without Paxos, as a late write. It stores nothing
-        if the same late write is kept already.
-        """
+        """Stores `state` as a late write, unless the same one is kept already."""
         self._dots.retire(state)  # V2: the agreed state may lack the last dots of this node
         key = LATE + state[:CHECKSUM_BYTES] + row_key
         if state and key not in self.keys:
@@ -64,12 +53,7 @@ class LateWrites:
             self.add(key)
 
     def keep_replaced(self, row_key: bytes, merged: bytes, local: bytes, incoming: bytes) -> None:
-        """Saves as late writes what a merge has discarded. `merged` is the result of merging the records `local` and
-        `incoming`.
-
-        If one of the two is linearizable, the merge discards the other's writes that were made without Paxos. For a key that
-        is not linearizable, this method does nothing.
-        """
+        """Keeps as late writes the ordinary states that the merge of `local` and `incoming` has set aside, if any."""
         # hot path
         if not meets_linearizable(merged, local, incoming):
             return
@@ -80,9 +64,7 @@ class LateWrites:
             self.keep(row_key, state)
 
     def add(self, key: bytes) -> None:
-        """Adds `key`, which names the row of a stored late write, to the set `keys`, and queues the write to be handed over
-        to the owners.
-        """
+        """Queues the stored late write in the row `key` to be handed over."""
         if key not in self.keys:
             self.keys.add(key)
             self.queue.append(key)

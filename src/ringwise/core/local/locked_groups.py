@@ -31,10 +31,8 @@ class _Queue:
 
 
 class LockedGroups:
-    """The locks that transactions have on groups of keys at this owner, and the operations that wait for these locks.
-
-    A *group* is the keys that share a lease, such as those with one hash tag. Each `delays_...` method returns True if the
-    operation has to wait, and then calls `again` later. Hot paths first test `may_delay_steps` or `may_delay_sets`.
+    """Each `delays_...` method returns True if the operation has to wait, and then calls `again` later. Hot paths first test
+    `may_delay_steps` or `may_delay_sets`.
     """
 
     __slots__ = ("_behind_sets", "_long_steps", "_steps", "locks", "may_delay_sets", "may_delay_steps")
@@ -96,9 +94,7 @@ class LockedGroups:
                 queue.end_busy = self._long_steps.keep_busy(queue.slot)
 
     def resume(self, room: float = RESUMED_AT_ONCE) -> bool:
-        """Starts waiting operations that no lock delays any more, and stops after about `room` of them. Returns False if some
-        are left, so that the caller has to call again.
-        """
+        """Starts about `room` of the operations that no lock delays any more. Returns False if it has to be called again."""
         for queues in (self._behind_sets, self._steps):
             free = set(queues)
             for lock in self.locks.values() if free else ():

@@ -27,11 +27,7 @@ KEEP_TIMEOUTS = 30  # longer than any deadline of a slow node
 
 
 class LongSteps:
-    """Tracks the slots in which this node or another one runs a long step.
-
-    A *step* is one update, `MULTI` or script. It is *long* if it needs several time slices, between which the event loop does
-    other work. The slot of a long step is *busy*. Operations that wait in a busy slot do not time out.
-    """
+    """Tracks the slots in which this node or another one runs a *long* step, one that needs several slices."""
 
     def __init__(self, slices: Slices, peers: Peers, topology: Topology, config: NodeConfig) -> None:
         self._slices = slices
@@ -48,9 +44,7 @@ class LongSteps:
         peers.timers.add(slices.go_on, slices.wanted)
 
     def run[*Ts, T](self, slot: int, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
-        """Calls `work`, the function of a step, in time slices, and returns its result. If the step turns out to be long,
-        `slot` is busy until the step is done.
-        """
+        """Runs the function of a step in slices. If the step turns out to be long, `slot` is busy until it is done."""
         # hot path
         fiber = current()
         watchers = fiber.watchers
@@ -65,9 +59,7 @@ class LongSteps:
         return self.keep_busy(slot) if fiber.is_long or fiber.waits > SHORT_WAITS_MAX else None
 
     def pause(self, slot: int) -> None:
-        """Suspends the calling fiber between two parts of a long step, until a later iteration of the event loop. The slot is
-        busy meanwhile.
-        """
+        """Suspends a long step until a later turn, and keeps its slot busy meanwhile."""
         end = self.keep_busy(slot)
         wait(self._slices.later)
         end()
@@ -86,18 +78,11 @@ class LongSteps:
         return end
 
     def since_ms(self, slot: int, began_ms: float) -> float:
-        """Returns the time from which the timeout counts for an operation that has waited in this slot since `began_ms`.
-
-        The result is `began_ms` or the last time at which the slot was busy, whichever is later.
-        """
+        """Returns when the timeout begins of an operation that has waited in this slot since `began_ms`."""
         return max(began_ms, self._now.now_ms if slot in self._running else self._busy_ms.get(slot, began_ms))
 
     def any_since_ms(self, began_ms: float) -> float:
-        """Returns the time from which the timeout counts for an operation that has waited since `began_ms`, and may depend on
-        any slot.
-
-        The result is `began_ms` or the last time at which any slot was busy, whichever is later.
-        """
+        """Returns when the timeout begins of an operation that has waited since `began_ms`, and may depend on any slot."""
         return self._now.now_ms if self._running else max([began_ms, *self._busy_ms.values()])
 
     def receive(self, link: Link, message: BusySlots) -> None:

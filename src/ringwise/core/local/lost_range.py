@@ -16,9 +16,7 @@ class LostRange(NamedTuple):
 
     @property
     def slots(self) -> range:
-        """Returns the slots that the range touches. The result is empty if the range has only the store's own metadata, such
-        as Merkle trees, which sorts after all slots.
-        """
+        """Returns the slots that the range touches. There are none if it has only the store's metadata, which sorts last."""
         return range(int.from_bytes(self.start[:2]), min(ALL_SLOTS, int.from_bytes(self.end[:2]) + 1))
 
     def covers(self, key: bytes) -> bool:
@@ -26,24 +24,18 @@ class LostRange(NamedTuple):
 
 
 class Losses(Protocol):
-    """The ranges of rows that one store has lost with damaged files (storage/integrity/healing.py). The node *refills* such a
-    range by fetching its rows from the other owners.
-    """
+    """The ranges that a store has lost (storage/integrity/healing.py). The node *refills* them from the other owners."""
 
     @property
     def number(self) -> int:
-        """Returns a counter that grows with each loss. If it has grown during a refill, the rows that were fetched so far may
-        have been lost again.
-        """
+        """Returns a counter of the losses. If it grows during a refill, the rows fetched so far may have been lost again."""
 
     @property
     def to_refill(self) -> Sequence[LostRange]: ...
 
     @property
     def is_salvaging(self) -> bool:
-        """Returns whether the store is about to remove a damaged file. If so, a scan of keys that has failed on that file may
-        soon succeed.
-        """
+        """Returns whether the store is about to remove a damaged file, so that a scan that has failed on it may soon succeed."""
 
     @property
     def is_healing(self) -> bool:
@@ -53,6 +45,4 @@ class Losses(Protocol):
         """Returns whether the row is in a lost range."""
 
     def refilled(self, lost: LostRange) -> None:
-        """Records that the store has all rows of a lost range again. The range stops counting as lost when those rows are
-        flushed to the disk.
-        """
+        """Notes that the store has all rows of a range again. The range counts as lost until those rows are flushed."""

@@ -27,11 +27,8 @@ _LOADING, _UNSTORED = b"", b"s"  # These entries name no group, and keep the tab
 
 
 class PendingRows:
-    """Tracks the keys with *pending* changes: changes of a transaction that this owner has accepted in a Paxos vote, but has
-    not stored yet.
-
-    The changes are kept by *group*: the keys that share a lease, such as those with one hash tag. Hot paths first test
-    whether `groups` is empty.
+    """Tracks, by group, the *pending* changes: those that this owner has accepted in a vote, but has not stored yet. Hot paths
+    first test whether `groups` is empty.
     """
 
     def __init__(self, store: Store, timers: Timers, timeout_ms: float) -> None:
@@ -43,9 +40,7 @@ class PendingRows:
         self._early: list[Callable[[], None]] = []
 
     def begin_loading(self) -> None:
-        """Makes every key count as pending until `end_loading`. After a restart, the node does not know which changes are
-        pending until it has loaded its votes from the disk.
-        """
+        """Makes every key count as pending until `end_loading`, because a restarted node has yet to load its votes."""
         self.groups[_LOADING] = b""
 
     def end_loading(self) -> None:
@@ -66,18 +61,14 @@ class PendingRows:
             then()
 
     def has(self, row_key: bytes) -> bool:
-        """Returns whether a read of this key has to wait, because a transaction on several keys may have a pending change of
-        the key.
-        """
+        """Returns whether a read of this key has to wait, because a transaction on several keys may have changed it."""
         name = group_row(row_key)
         if (changes := self.groups.get(name)) and _is_among_several(row_key, changes):
             return True
         return _LOADING in self.groups or any(self._lacks(each, row_key) for each in self._unstored.get(name, ()))
 
     def snapshot(self) -> Iterator[tuple[bytes, bytes]]:
-        """Returns an iterator over (name, pending changes) of each group. It iterates over a copy, so the caller may let
-        other work run between two items.
-        """
+        """Iterates over a copy of the name and the pending changes of each group, so the caller may pause between two items."""
         late = ((name, each) for name, all_ in self._unstored.copy().items() for each in tuple(all_))
         return chain(self.groups.copy().items(), late)
 
@@ -86,11 +77,10 @@ class PendingRows:
         return self.groups.get(name) == changes or (changes in self._unstored.get(name, ()) and self._lacks(changes))
 
     def settle(self, name: bytes) -> None:
-        """Removes the pending changes of the group `name`, because their transaction is over.
+        """Removes the pending changes of a group, because their transaction is over.
 
-        If this node has not stored the changes yet, reads still wait for them for one more request timeout. Without that
-        wait, a quorum read could miss the changes at both owners that it asks: at another owner just before that owner stores
-        them, and then at this one.
+        If they are not stored here yet, reads wait for them for one more request timeout. Otherwise a quorum read could miss
+        them twice: at another owner just before that stores them, and then at this one.
         """
         if self._lacks(changes := self.groups.pop(name)):
             self._unstored.setdefault(name, deque()).append(changes)
@@ -98,9 +88,7 @@ class PendingRows:
             self._timers.after(self._timeout_ms, partial(self._forget, name))
 
     def _lacks(self, changes: bytes, only: bytes = b"") -> bool:
-        """Returns whether any of the encoded `changes` may still be missing from this node's store. If `only` is given, it
-        checks just the change of that row key.
-        """
+        """Returns whether the store may still lack any of `changes`, or the change of the row key `only` if that is given."""
         if len(changes) > DECODED_BYTES_MAX:
             return True
         chunk = decode_chunk(changes)
@@ -120,12 +108,8 @@ class PendingRows:
 
 
 def keys_in(groups: Iterable[tuple[bytes, bytes]], prefix: bytes, start: int, end: int) -> dict[bytes, int]:
-    """Returns the keys that unfinished transactions are about to change, each with its *position*, the number by which SCAN
-    orders keys.
-
-    `groups` has pairs from `PendingRows.snapshot`: the name of a group of keys, and its encoded changes. The result has only
-    keys of the bucket with this `prefix`, with start <= position < end. Within `Slices.run`, the function lets other work run
-    from time to time.
+    """Returns the keys of a bucket that unfinished transactions are about to change, each with its position, for start <=
+    position < end. `groups` comes from `PendingRows.snapshot`. It pauses within `Slices.run`.
     """
     slots = range(start >> POSITION_BITS, ((end - 1) >> POSITION_BITS) + 1)
     changed = (
@@ -142,12 +126,9 @@ def keys_in(groups: Iterable[tuple[bytes, bytes]], prefix: bytes, start: int, en
 
 
 def _is_among_several(row_key: bytes, changes: bytes) -> bool:
-    """Returns whether `changes`, the encoded writes of an unfinished transaction, concern this key together with other keys.
-    If so, a read of the key has to wait for the transaction.
+    """Returns whether the encoded `changes` of a transaction concern this key together with others, internal keys apart.
 
-    The result is always True for changes that are too large to decode. It is also True for the prepared changes of a
-    two-phase commit, because these protect even keys that were only read. Internal keys, such as the stored reply to a
-    forwarded command (R19), do not count as other keys, because no client reads them.
+    That is taken to be so for changes too large to decode, and for an intent, which protects even keys that were only read.
     """
     if len(changes) > DECODED_BYTES_MAX or not all((chunk := decode_chunk(changes)).records[:1]):
         return True

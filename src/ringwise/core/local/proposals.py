@@ -12,12 +12,7 @@ Proposals: TypeAlias = dict[bytes, tuple[bytes, bytes]]
 
 
 def withdraw(proposals: Proposals, row_key: bytes, after: bytes) -> None:
-    """Removes the key's entry from `proposals`, which maps each key to the records before and after a change that waits for
-    the owners' agreement.
-
-    It removes the entry only if its second record is `after`. Otherwise the entry belongs to a later change of the key, and
-    has to stay.
-    """
+    """Removes the key's proposal if its result is `after`. Any other proposal belongs to a later change, and stays."""
     # hot path
     if row_key in proposals and proposals[row_key][1] is after:
         del proposals[row_key]
@@ -26,10 +21,8 @@ def withdraw(proposals: Proposals, row_key: bytes, after: bytes) -> None:
 def has_found(proposals: Proposals, row_key: bytes, record: bytes, greater_stamp: int) -> bool:
     """Returns whether this node's proposed update of the key is ordered after the SET that has written `record` (V5).
 
-    `proposals` has the updates that wait for the owners' agreement, each with the record that it has read. The result is True
-    if the update has read the SET's value. It is also True if the update has read a write that replaced the SET, provided
-    that this write's timestamp is below `greater_stamp`. `greater_stamp` is the timestamp of the version that now wins over
-    the SET.
+    It is if the update has read the SET's value, or a write that replaced the SET and has a stamp below `greater_stamp`. That
+    is the stamp of the version that now wins over the SET.
     """
     if row_key not in proposals:
         return False

@@ -55,12 +55,7 @@ class LostRecord(NullSink):
 
 
 class RecordLoader:
-    """Loads records and pages from the disk for all protocols of a node. If a record is damaged, it requests a copy from the
-    other owners.
-
-    A *page* is a disk block with some members of a large collection. A *fiber* is a coroutine, which can wait without
-    blocking the event loop.
-    """
+    """Loads records and pages from the disk for all protocols, and has damaged records fetched from the other owners."""
 
     def __init__(
         self,
@@ -94,17 +89,12 @@ class RecordLoader:
         return bool(self._loading) and next(iter(self._loading)) <= upto
 
     def rows(self, upto: int) -> Iterator[bytes]:
-        """Returns the row keys of the unfinished loads whose numbers are at most `upto`. Loads are numbered as they begin. A
-        load of pages is listed as b"".
-        """
+        """Returns the row keys of the unfinished loads whose numbers are at most `upto`. A load of pages is listed as b""."""
         return map(self._loading.__getitem__, takewhile(upto.__ge__, self._loading))
 
     def load(self, slot: int, row_key: bytes, again: Callable[[], None], refuse: Callable[[Failure], None]) -> None:
-        """Loads a key's record, and calls `again` when the record is in memory. If the record is damaged, it is first fetched
-        from the other owners.
-
-        If that fetch fails, or too many loads wait, it calls `refuse` instead of `again`. Calls for one key are answered in
-        their order.
+        """Calls `again` when the key's record is in memory. Calls `refuse` instead if too many loads wait, or a damaged record
+        cannot be fetched. Calls for one key are answered in their order.
         """
         number = self.last_load = self.last_load + 1
         self._loading[number] = row_key
@@ -141,28 +131,19 @@ class RecordLoader:
         wait(lambda then: self.load(slot, row_key, then, then))
 
     def record_of(self, slot: int, row_key: bytes) -> bytes:
-        """Returns the present record of a key. If the record is not in memory, the calling fiber waits until it is loaded.
-        Raises a Failure if the load fails.
-        """
+        """Returns the present record of a key, for which the fiber may wait. Raises a Failure if the load fails."""
         while (record := self._store.find(slot, row_key)) is None:
             self.wait_for(slot, row_key)
         return record
 
     def records_of(self, rows: Sequence[tuple[int, bytes]]) -> list[bytes]:
-        """Returns the present record for each (slot, row key) in `rows`, even if the cache is too small to hold them all.
-
-        The calling fiber waits for the records that are not in memory. Raises a Failure if a load fails.
-        """
+        """Like `record_of` for each (slot, row key) in `rows`, even if the cache is too small to hold them all."""
         # hot path
         records = [*starmap(self._store.find, rows)]
         return self._load_all(rows, records) if None in records else cast("list[bytes]", records)
 
     def _load_all(self, rows: Sequence[tuple[int, bytes]], records: list[bytes | None]) -> list[bytes]:
-        """Returns the present record for each (slot, row key) in `rows`. `records` has those that are known already, and None
-        for those that have to be loaded. The calling fiber waits for the loads.
-
-        All keys are pinned meanwhile, so that no loaded record leaves the cache.
-        """
+        """Loads the `records` that are None. All keys are pinned meanwhile, so that no loaded record leaves the cache."""
         store = self._store
 
         def load(at: int, then: Callable[[bytes | Failure | None], None]) -> None:
@@ -191,10 +172,8 @@ class RecordLoader:
         return len(self._pages.waiting) + len(self._long_reads.waiting) < self._config.cold_queue_max
 
     def read_pages(self, job: Job, then: Then, *, is_long: bool = False) -> None:
-        """Runs `job`, which reads pages from the disk, in a worker thread. Afterwards `then` gets None, or the PageUnreadable
-        that the job has raised.
-
-        Jobs with `is_long` have a queue of their own, so that they do not delay short ones.
+        """Runs `job`, which reads pages, in a worker. `then` gets None, or the job's PageUnreadable. Jobs with `is_long` have
+        a queue of their own, so that they do not delay short ones.
         """
         number = self.last_load = self.last_load + 1
         self._loading[number] = b""
@@ -206,11 +185,8 @@ class RecordLoader:
         (self._long_reads if is_long else self._pages).add(job, done)
 
     def recover(self, fault: PageUnreadable, again: Callable[[], None], refuse: Callable[[Failure], None]) -> None:
-        """Replaces the record whose page has caused `fault` by a copy from the other owners, and then calls `again`. If the
-        copy cannot be fetched, it calls `refuse` instead.
-
-        It calls `refuse` at once if the store does not regard the record as damaged. Nothing would be fetched in that case,
-        so `again` could fail on the same page.
+        """Replaces the record with the unreadable page by a copy from the other owners, and calls `again`, or else `refuse`.
+        It refuses at once if the store does not regard the record as damaged, because `again` could fail on the same page.
         """
         slot, row_key = split_storage_key(fault.head_key)
         if self._store.has_lost(slot, row_key):
@@ -219,14 +195,12 @@ class RecordLoader:
             refuse(fault.failure)
 
     def wait_for_repair(self, fault: PageUnreadable) -> None:
-        """Suspends the calling fiber until the record whose page has caused `fault` is replaced by a copy from the other
-        owners. Raises a Failure if that is not possible.
-        """
+        """Suspends the fiber until `recover` has ended, and raises the Failure with which that refuses."""
         wait(lambda then: self.recover(fault, then, then))
 
     def repair_scrubbed(self, wall_ms: int) -> None:
-        """Begins to fetch, from the other owners, the records that the store's background scrub has found damaged. A failed
-        fetch is not retried here, because the scrub's next pass finds the record again.
+        """Begins to fetch the records that the scrub has found damaged. If a fetch fails, the next pass finds the record
+        again.
         """
         for slot, row_key in self._store.scrub(wall_ms):
             self._report_damage()
@@ -234,11 +208,8 @@ class RecordLoader:
                 self.load(slot, row_key, lambda: None, lambda _error: None)
 
     def note_loss(self) -> None:
-        """Checks whether the store has lost a range of records since the last call. If so, it reports the damage, and gives
-        this node a new id in version vectors.
-
-        Under its old id, the node might reuse a version number that only a lost record had. One new id serves the whole
-        range, because each further id makes version vectors longer.
+        """Reports a range that the store has lost since the last call, and renews this node's incarnation (V2). One
+        incarnation serves the whole range, because each further one makes version vectors longer.
         """
         if self._loss != self._store.losses.number:
             self._loss = self._store.losses.number
@@ -269,9 +240,7 @@ class RecordLoader:
         self._lost[row_key].waiting.append(operation)
 
     def restore(self, lost: LostRecord, record: bytes) -> None:
-        """Stores `record`, which was merged from the copies of the other owners, in place of the damaged record `lost`. It
-        stores nothing if the key has got a readable record meanwhile.
-        """
+        """Stores the merged copies of the other owners in place of a damaged record, unless the key has got a readable one."""
         del self._lost[lost.row_key]
         if self._store.find(lost.slot, lost.row_key) is None:
             self._journal.store(lost.slot, lost.row_key, None, record)

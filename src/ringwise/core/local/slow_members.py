@@ -33,10 +33,8 @@ DISK, PROBES = "disk", "probes"
 
 
 class SlowMembers:
-    """Finds the members whose disks or answers are slow, and lists them in `Topology.slow`, so that they are asked last.
-
-    A member that has lately been slow to answer is a *suspect*. A *round of probes* pings all suspects to measure their
-    delays. When the list changes, operations may go to other owners than before, so this class then calls `keep_order` (B1).
+    """Lists the slow members in `Topology.slow`. It probes the *suspects*, which have lately been slow to answer. When the
+    list changes, operations may go to other owners than before, so it calls `keep_order` (B1).
     """
 
     def __init__(self, shared: SharedState, keep_order: Work) -> None:

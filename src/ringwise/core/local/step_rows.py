@@ -41,11 +41,7 @@ _decoder = msgspec.msgpack.Decoder(StoredStep)
 
 
 def encode_row(step: StoredStep) -> bytes:
-    """Encodes an acceptor's Paxos vote as a record that the store can hold.
-
-    The record format requires a version, so the record gets a dummy one. No real version is needed, because stored votes are
-    never merged: each replaces the one before.
-    """
+    """Encodes a vote as a record. Its version is a dummy, because votes are never merged: each replaces the one before."""
     return records.with_checksum(_HEAD + _encoder.encode(step))
 
 
@@ -69,12 +65,7 @@ def serves_cache(row_key: bytes) -> bool:
 
 
 def steps_in(lane: bytes, row: bytes) -> list[tuple[bytes, StoredStep]]:
-    """Returns the Paxos votes in a stored row as pairs (lane, vote). A *lane* names one sequence of ballots, on one group of
-    keys that share a lease.
-
-    The argument `lane` is taken from the row's key. If it begins with the marker JOINT, the row belongs to a transaction
-    across groups, and has one vote for each group. Any other row has one vote.
-    """
+    """Returns the (lane, vote) pairs in the row whose key ends with `lane`: one for each group if it is joint, or else one."""
     step = decode_row(row)
     if not lane.startswith(JOINT):
         return [(lane, step)]
@@ -84,10 +75,8 @@ def steps_in(lane: bytes, row: bytes) -> list[tuple[bytes, StoredStep]]:
 
 
 def with_change(record: bytes, change: bytes) -> bytes:
-    """Returns what a key's record would be if `change`, a write that still waits for the owners' agreement, took effect.
-
-    Returns `record` unchanged in two cases in which the write cannot be applied here. In the first, `change` is only a
-    placeholder for a large value. In the second, it has only the differences to a collection that this node has evicted.
+    """Returns what a key's record would be if the pending `change` took effect. The record stays as it is if the change is
+    only a stub, or a delta of a collection that this node has evicted.
     """
     if is_stub(change):  # V11: the caller has to see whether the record has it
         return record
@@ -101,10 +90,8 @@ def with_change(record: bytes, change: bytes) -> bytes:
 
 
 def _as_replaced(record: bytes, patch: bytes) -> bytes:
-    """Handles a *patch*, the edits of a large string such as an APPEND, that arrives after a SET has replaced the string.
-    Returns `record` with the patch's writes added to its version vector. Returns b"" if no SET has replaced the string.
-
-    From that version vector, the node that has made the edits can tell that they need not be repeated (inquiry.py).
+    """Returns `record` with the dots of a patch that has arrived after a SET replaced its string, or b"" if none did. From
+    those dots, the node that has made the patch can tell that it need not be repeated (inquiry.py).
     """
     seen = versions.seen_dots(head := patches.head_in(patch))
     value = versions.newest(records.head_of(record))
@@ -118,11 +105,8 @@ def _as_replaced(record: bytes, patch: bytes) -> bytes:
 
 
 def as_late_write(change: bytes) -> bytes:
-    """Converts `change`, a proposed write whose author did not know that the key has become linearizable, into a record of
-    its own (V10). The caller keeps that record until the owners have agreed on it (late_writes.py).
-
-    Returns b"" if `change` contains no complete value: if it only has the edits of a large string, or is a placeholder for a
-    large value.
+    """Returns a proposed change as a late write, because its author did not know that the key has become linearizable (V10).
+    Returns b"" for a patch or a stub, which has no complete value.
     """
     if patches.is_patch(change) or is_stub(change):
         return b""

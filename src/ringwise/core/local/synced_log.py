@@ -16,10 +16,7 @@ from ringwise.core.turn_end import TurnEnd
 
 
 class SyncedLog:
-    """Delays answers until the writes that they depend on are synced to the disk. The answers keep their order.
-
-    A *turn* is one iteration of the event loop. Its writes are appended to the commit log at its end.
-    """
+    """Delays answers until the writes that they depend on are on the disk. The answers keep their order."""
 
     def __init__(self, store: Store, turn: TurnEnd) -> None:
         self._store = store
@@ -31,27 +28,19 @@ class SyncedLog:
         turn.on(turn_end.SYNCED_ANSWERS, self.go_on)
 
     def note(self) -> None:
-        """Marks this turn's writes as ones that answers depend on. A callback that is passed to `after` in this turn or later
-        waits until these writes are on the disk.
-        """
+        """Makes the callbacks that `after` gets in this turn or later wait until this turn's writes are on the disk."""
         if not self._is_noted:
             self._is_noted = True
             self._turn.asked |= turn_end.SYNCED_ANSWERS
 
     def after(self, then: Work) -> None:
-        """Calls `then` when the writes of each turn so far that has called `note` are on the disk, or when the commit log has
-        failed.
-
-        The call comes at the end of this turn at the earliest.
-        """
+        """Calls `then` when all noted writes are on the disk or the log has failed, at the end of this turn at the earliest."""
         self._new.append(then)
         self._turn.asked |= turn_end.SYNCED_ANSWERS
 
     def go_on(self) -> None:
-        """Runs the callbacks given to `after` whose writes are on the disk by now. Starts a sync if newly added callbacks
-        need one.
-
-        It runs at the end of a turn, after the append to the commit log.
+        """Runs the callbacks whose writes are on the disk, and starts a sync if new ones need it. It follows the turn's
+        append.
         """
         # hot path
         store = self._store
