@@ -8,7 +8,7 @@ from collections.abc import Collection
 from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, NamedTuple
 
 import click
 
@@ -35,6 +35,16 @@ from ringwise.storage.errors import BackupUnusable
 STREAM = Path("-")
 
 Results = dict[Member, dict[str, Any]]
+
+
+class _Run(NamedTuple):
+    """One backup that is being made."""
+
+    name: str
+    document: Document
+    clients: dict[Member, NodeClient]
+    failures: dict[Member, str]  # It grows as members fail.
+    partial: bool
 
 
 @click.command()
@@ -97,6 +107,7 @@ def backup(
     name = name_at(datetime.now(UTC))
     began_s = time.monotonic()
     failures: dict[Member, str] = {}
+    run = _Run(name, document, clients, failures, partial)
     infos = ask_all(clients, failures, "INFO", "server")
     if if_first and infos and not _is_at(node, first := next(iter(infos)), document):
         print_result(
@@ -111,19 +122,19 @@ def backup(
     place = str(target / name) if isinstance(target, Path) else name
     if isinstance(target, Path) and not download:
         prepared = _make_snapshots(clients, failures, "PREPARE", name, str(target))
-        results = _finish_on_nodes(clients, failures, name, prepared, partial)
+        results = _finish_on_nodes(run, prepared)
     else:
         staged = _make_snapshots(clients, failures, "STAGE", name)
         try:
             if isinstance(target, S3Backups):
                 upload = _upload_new_files if incremental else _upload_archive
-                results, key = upload(clients, failures, document, name, staged, target, partial)
+                results, key = upload(run, staged, target)
                 place = f"{target.store.url}/{key}"
             else:
-                results = _download(clients, failures, name, staged, target, partial)
+                results = _download(run, staged, target)
         finally:
             _discard({member: clients[member] for member in staged}, name)
-    state = _state_of(document, name, results, failures, partial)
+    state = _state_of(run, results)
     if failures:
         click.echo(f"{failure_text(failures)}. {risk_text(document, {member.id for member in results})}", err=True)
     if state != State.PARTIAL:
@@ -164,11 +175,11 @@ def _is_at(node: NodeClient, member: Member, document: Document) -> bool:
     return any(each.id == asked and (each.host, each.port) == (member.host, member.port) for each in document.members)
 
 
-def _state_of(document: Document, name: str, results: Results, failures: dict[Member, str], partial: bool) -> State:
+def _state_of(run: _Run, results: Results) -> State:
     """Returns the state of a backup. Raises ClickException if a member has failed without --partial, or if all have."""
-    if failures and not (partial and results):
-        raise click.ClickException(f"backup {name} is not complete. {failure_text(failures)}")
-    return partial_state(document, {member.id for member in results}) if failures else State.COMPLETE
+    if run.failures and not (run.partial and results):
+        raise click.ClickException(f"backup {run.name} is not complete. {failure_text(run.failures)}")
+    return partial_state(run.document, {member.id for member in results}) if run.failures else State.COMPLETE
 
 
 def _tell_members(clients: dict[Member, NodeClient], state: State, age_s: float) -> None:
@@ -226,53 +237,35 @@ def _make_snapshots(
     return {member: result for member, result in results.items() if member not in failures}
 
 
-def _finish_on_nodes(
-    clients: dict[Member, NodeClient], failures: dict[Member, str], name: str, results: Results, partial: bool
-) -> Results:
-    if partial or not failures:
-        finished = run_jobs(clients, failures, "finishing", "RW.BACKUP", "FINISH", name)
+def _finish_on_nodes(run: _Run, results: Results) -> Results:
+    if run.partial or not run.failures:
+        finished = run_jobs(run.clients, run.failures, "finishing", "RW.BACKUP", "FINISH", run.name)
         results = {member: results[member] for member in finished}
-    if failures and not (partial and results):
-        _discard(clients, name)
+    if run.failures and not (run.partial and results):
+        _discard(run.clients, run.name)
     return results
 
 
-def _upload_archive(
-    clients: dict[Member, NodeClient],
-    failures: dict[Member, str],
-    document: Document,
-    name: str,
-    staged: Results,
-    target: S3Backups,
-    partial: bool,
-) -> tuple[Results, str]:
+def _upload_archive(run: _Run, staged: Results, target: S3Backups) -> tuple[Results, str]:
     """Streams the staged snapshots to S3 as one archive. Returns the result of each member, and the archive's key."""
-    state = partial_state(document, {member.id for member in staged}) if failures else State.COMPLETE
+    state = partial_state(run.document, {member.id for member in staged}) if run.failures else State.COMPLETE
 
     def write(stream: BinaryIO) -> Results:
-        results = _download(clients, failures, name, staged, stream, partial)
-        _state_of(document, name, results, failures, partial)
+        results = _download(run, staged, stream)
+        _state_of(run, results)
         return results
 
-    return target.upload_archive(name, state, wall_ms(), sum(each["bytes"] for each in staged.values()), write)
+    return target.upload_archive(run.name, state, wall_ms(), sum(each["bytes"] for each in staged.values()), write)
 
 
-def _upload_new_files(
-    clients: dict[Member, NodeClient],
-    failures: dict[Member, str],
-    document: Document,
-    name: str,
-    staged: Results,
-    target: S3Backups,
-    partial: bool,
-) -> tuple[Results, str]:
+def _upload_new_files(run: _Run, staged: Results, target: S3Backups) -> tuple[Results, str]:
     """Uploads the files of the staged snapshots that S3 lacks. Returns the result of each member, and the summary's key."""
     ended_ms = wall_ms()
     names = {member: snapshot_name(member.name, member.id) for member in staged}
-    _state_of(document, name, staged, failures, partial)
-    upload = IncrementalUpload(target.store, name, {names[each]: _files_of(staged[each]) for each in staged}, warn)
-    results = _download(clients, failures, name, staged, upload, partial)
-    state = _state_of(document, name, results, failures, partial)
+    _state_of(run, staged)
+    upload = IncrementalUpload(target.store, run.name, {names[each]: _files_of(staged[each]) for each in staged}, warn)
+    results = _download(run, staged, upload)
+    state = _state_of(run, results)
     size = sum(each["bytes"] for each in results.values())
     return results, upload.finish(Summary(state, ended_ms, size, [names[member] for member in results]))
 
@@ -286,33 +279,26 @@ def _discard(clients: dict[Member, NodeClient], name: str) -> None:
     run_jobs(clients, {}, "removing", "RW.BACKUP", "DISCARD", name)
 
 
-def _download(
-    clients: dict[Member, NodeClient],
-    failures: dict[Member, str],
-    name: str,
-    staged: Results,
-    target: Path | IncrementalUpload | BinaryIO,
-    partial: bool,
-) -> Results:
-    clients = {member: clients[member] for member in staged}
+def _download(run: _Run, staged: Results, target: Path | IncrementalUpload | BinaryIO) -> Results:
+    clients = {member: run.clients[member] for member in staged}
     results: Results = {}
     try:
-        with closing(Download(name, clients)) as download:
+        with closing(Download(run.name, clients)) as download:
             for member, result in staged.items():
-                if failures and not partial:
+                if run.failures and not run.partial:
                     break
                 try:
                     results[member] = _download_member(download, member, result, target)
                 except (CallError, BackupUnusable) as error:
-                    failures[member] = error.reason if isinstance(error, CallError) else str(error)
+                    run.failures[member] = error.reason if isinstance(error, CallError) else str(error)
                     if not isinstance(target, Path | IncrementalUpload):  # the stream has half a file
                         return {}
-            if results and (partial or not failures):
+            if results and (run.partial or not run.failures):
                 download.finish()
                 if not isinstance(target, Path | IncrementalUpload):
                     end_archive(target)
     except OSError as error:
-        raise click.ClickException(f"backup {name} cannot be written: {error}") from error
+        raise click.ClickException(f"backup {run.name} cannot be written: {error}") from error
     return results
 
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import click
@@ -92,15 +93,16 @@ def patiently[T](request: Callable[[], T]) -> T:
 
 
 def ask_all(clients: dict[Member, NodeClient], failures: dict[Member, str], *command: str) -> dict[Member, Any]:
-    """Sends a command in parallel to the members that are not in `failures`, and returns their replies. A member that fails now
-    is added to `failures` with the reason.
+    """Sends the same command to each member as `ask_each` does."""
+    return ask_each(clients, failures, lambda member: clients[member].json(*command, timeout_s=TIMEOUT_S))
+
+
+def ask_each(members: Iterable[Member], failures: dict[Member, str], ask: Callable[[Member], Any]) -> dict[Member, Any]:
+    """Patiently asks the members that are not in `failures`, all at once, and returns their replies. A member that fails now is
+    added to `failures` with the reason.
     """
-
-    def ask(client: NodeClient) -> Any:
-        return patiently(lambda: client.json(*command, timeout_s=TIMEOUT_S))
-
     with ThreadPoolExecutor(THREADS) as pool:
-        requests = {member: pool.submit(ask, client) for member, client in clients.items() if member not in failures}
+        requests = {each: pool.submit(patiently, partial(ask, each)) for each in members if each not in failures}
     replies = {}
     for member, request in requests.items():
         try:

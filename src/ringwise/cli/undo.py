@@ -17,11 +17,10 @@ from ringwise.cli.options import as_json
 from ringwise.cli.output import confirm, counted, print_json, print_result, print_table, size_text, warn
 from ringwise.cli.saved_buckets import Result, exit_code, mode_of
 from ringwise.cli.undo_download import undo_by_download
-from ringwise.cli.undo_members import Members
+from ringwise.cli.undo_members import Members, Undo
 from ringwise.cli.undo_orders import undo_at_nodes
 from ringwise.core.cluster.bucket_rules import is_label
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
-from ringwise.core.undo.order import Mode
 
 NOT_KEPT = (
     "Nodes keep flushed data for --undo-minutes, unless their disks are low on space or the bucket has the engine memory. "
@@ -106,7 +105,7 @@ def undo(
         )
     if number is None and not yes:
         confirm(f"undo flush {flush.number} of {_time_text(flush)}, and bring back {_buckets_text(flush)}?")
-    return _undo(flush, members, target, mode, partial, node, as_json)
+    return _undo(Undo(flush, members.topology_of(flush), members, node, target, mode, partial), as_json)
 
 
 def _of_bucket(flushes: list[Flush], label: str | None) -> list[Flush]:
@@ -119,12 +118,10 @@ def _has_keys(flush: Flush) -> bool:
     return any(each.is_worth_undoing for each in flush.buckets)
 
 
-def _undo(
-    flush: Flush, members: Members, target: str | None, mode: Mode, partial: bool, node: NodeClient, as_json: bool
-) -> int:
+def _undo(run: Undo, as_json: bool) -> int:
     """Writes the buckets of a flush back, prints the outcome, and returns the exit code."""
-    document = members.topology_of(flush)
-    members.check(flush, document, partial)  # The members may take long to verify, so a refusal comes before that.
+    flush = run.flush
+    run.check_members()  # The members may take long to verify, so a refusal comes before that.
     results: list[Result] = []
 
     def report(result: Result) -> None:
@@ -136,11 +133,11 @@ def _undo(
                 f"bucket {result.bucket}: {keys} of flush {flush.number} restored and compared{result.remarks()}"
             )
 
-    left = undo_at_nodes(flush, document, members, target, mode, partial, node, report)
+    left = undo_at_nodes(run, report)
     if left:
-        undo_by_download(flush._replace(buckets=left), document, members, target, mode, partial, node, report)
+        undo_by_download(run._replace(flush=flush._replace(buckets=left)), report)
     if as_json:
-        missing = [member.name for member in members.failures]
+        missing = [member.name for member in run.members.failures]
         print_json({"flush": flush.number, "buckets": [each.as_json() for each in results], "missing": missing})
     elif not results:
         click.echo(f"the members that keep flush {flush.number} have no keys of it")

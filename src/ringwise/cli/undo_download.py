@@ -27,7 +27,7 @@ from ringwise.cli.jobs import POLL_S, TIMEOUT_S, ask_all, failure_text, run_jobs
 from ringwise.cli.output import size_text, warn
 from ringwise.cli.restore_bucket import write_bucket
 from ringwise.cli.saved_buckets import Result
-from ringwise.cli.undo_members import Members
+from ringwise.cli.undo_members import Members, Undo
 from ringwise.core.cluster.document import Document
 from ringwise.core.undo.order import Mode
 from ringwise.runtime.files import raise_file_limit
@@ -39,17 +39,9 @@ from ringwise.storage.integrity.contents import bucket_of
 from ringwise.storage.volume import free_bytes, volume_of
 
 
-def undo_by_download(
-    flush: Flush,
-    document: Document,
-    members: Members,
-    target: str | None,
-    mode: Mode,
-    partial: bool,
-    node: NodeClient,
-    report: Callable[[Result], None],
-) -> None:
+def undo_by_download(undo: Undo, report: Callable[[Result], None]) -> None:
     """Downloads the snapshots of a flush, writes their buckets back, and reports each. Raises ClickException."""
+    flush, document, members, node, target, mode, _ = undo
     raise_file_limit()
     directory = Path(mkdtemp(prefix="ringwise-undo-"))
     # While any bucket is unfinished, the download stays, because the nodes may have erased their copies.
@@ -65,7 +57,7 @@ def undo_by_download(
         backup.name = f"flush-{flush.number}"
         stored = {bucket_of(section) for each in snapshots for section in each.sections(EVERY_SLOT)}
         unfinished = [each for each in flush.buckets if each.prefix in stored or each.is_worth_undoing]
-        if text := members.check(flush, document, partial):
+        if text := undo.check_members():
             warn(text)
         _let_members_erase(flush, members, node)
         for bucket in unfinished.copy():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import click
 import msgspec
 
@@ -9,6 +11,7 @@ from ringwise.admin.flushes import Flush, flushes_in, may_lack_writes
 from ringwise.admin.node_client import NodeClient
 from ringwise.cli.jobs import TIMEOUT_S, ask_all, document_in, failure_text
 from ringwise.core.cluster.document import Document, Member
+from ringwise.core.undo.order import Mode
 from ringwise.storage.backups.flushed import FlushNote
 
 
@@ -68,3 +71,18 @@ class Members:
         if not partial:
             raise click.ClickException(f"{text}. Nothing was restored: start what is down, or say --partial")
         return text
+
+
+class Undo(NamedTuple):
+    """One run of `ringwise undo`: the flush, the members that keep it, and what the operator has asked for."""
+
+    flush: Flush
+    document: Document  # This is the topology from before the flush.
+    members: Members
+    node: NodeClient
+    target: str | None  # With None, each bucket keeps its name.
+    mode: Mode
+    partial: bool
+
+    def check_members(self) -> str:
+        return self.members.check(self.flush, self.document, self.partial)

@@ -10,34 +10,32 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import click
 import msgspec
 
-from ringwise.admin.flushes import Flush, KeptBucket
-from ringwise.admin.node_client import CallError, NodeClient
+from ringwise.admin.flushes import KeptBucket
+from ringwise.admin.node_client import NodeClient
 from ringwise.cli.jobs import (
     POLL_S,
-    THREADS,
     TIMEOUT_S,
     ask_all,
+    ask_each,
     document_at,
     failure_text,
-    patiently,
     run_jobs,
     share_progress,
 )
 from ringwise.cli.output import warn
 from ringwise.cli.saved_buckets import Result, target_bucket
-from ringwise.cli.undo_members import Members
+from ringwise.cli.undo_members import Undo
 from ringwise.core.cluster.bucket_rules import find
 from ringwise.core.cluster.bucket_slots import slots_of_bucket
 from ringwise.core.cluster.document import BucketRules, Document, Member
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.undo.order import LOW_ON_SPACE, SLOTS_AT_ONCE_MAX, Mode, Order, Progress, Tally, share_out
+from ringwise.core.undo.order import LOW_ON_SPACE, SLOTS_AT_ONCE_MAX, Order, Progress, Tally, share_out
 
 BYTES_AT_ONCE = (
     64 * 1024 * 1024
@@ -46,21 +44,14 @@ TORN = "a transaction that was under way at the flush may come back in part"
 UNFINISHED = "The undo is unfinished, and the members keep the flush for it"
 
 
-def undo_at_nodes(
-    flush: Flush,
-    document: Document,
-    members: Members,
-    target: str | None,
-    mode: Mode,
-    partial: bool,
-    node: NodeClient,
-    report: Callable[[Result], None],
-) -> list[KeptBucket]:
-    """Has the members write the buckets of a flush back, and reports each. `document` is the topology from before the flush.
+def undo_at_nodes(undo: Undo, report: Callable[[Result], None]) -> list[KeptBucket]:
+    """Has the members write the buckets of a flush back, and reports each.
 
     Returns the buckets that are left because a member's disk lacks room for both the flush and the restored keys.
     Raises ClickException, CallError and TransferError.
     """
+    flush = undo.flush
+    members = undo.members
     number = str(flush.number)
     ending = "STOP"
     try:
@@ -68,18 +59,18 @@ def undo_at_nodes(
         stored = {bytes.fromhex(prefix) for each in staged.values() for prefix in each["prefixes"]}
         if not staged:
             raise click.ClickException(f"{failure_text(members.failures)}. Nothing was restored")
-        if text := members.check(flush, document, partial):
+        if text := undo.check_members():
             warn(text)
         left_out = 0
         for at, bucket in enumerate(flush.buckets):
-            undo = _BucketUndo(flush, bucket, document, members, mode, partial)
-            label = target or bucket.label
+            work = _BucketUndo(undo, bucket)
+            label = undo.target or bucket.label
             if bucket.prefix in stored or bucket.is_worth_undoing:
-                with target_bucket(node, f"flush-{number}", undo.rules, label):
-                    tally = undo.run(label, node)
+                with target_bucket(undo.node, f"flush-{number}", work.rules, label):
+                    tally = work.run(label, undo.node)
                 if tally is None:
                     return flush.buckets[at:]
-                report(Result.of(label, tally, mode, node))
+                report(Result.of(label, tally, undo.mode, undo.node))
                 left_out += tally.left_out
         ending = "STOP" if left_out else "FINISH"
         return []
@@ -91,16 +82,11 @@ def undo_at_nodes(
 class _BucketUndo:
     """Gives the members orders for one flushed bucket, until all its slots are done."""
 
-    def __init__(
-        self, flush: Flush, bucket: KeptBucket, document: Document, members: Members, mode: Mode, partial: bool
-    ) -> None:
-        self.rules = bucket.rules_in(document)
-        self._flush = flush
+    def __init__(self, undo: Undo, bucket: KeptBucket) -> None:
+        self.rules = bucket.rules_in(undo.document)
+        self._undo = undo
+        self._members = undo.members
         self._bucket = bucket
-        self._document = document
-        self._members = members
-        self._mode = mode
-        self._partial = partial
         self._slots = slots_of_bucket(self.rules.number)
         self._left = set(self._slots)
 
@@ -114,7 +100,7 @@ class _BucketUndo:
         tally = Tally()
         with share_progress(f"restoring {label}") as show:
             while self._left:
-                keepers = self._members.keeping(self._flush)
+                keepers = self._members.keeping(self._undo.flush)
                 orders = self._orders(present, target)
                 reports = self._follow(orders, show)
                 for member, progress in reports.items():
@@ -132,17 +118,17 @@ class _BucketUndo:
         """Returns an order for each member that is to work on some of the unfinished slots."""
         members = self._members
         working = {each.id: each for each in members.clients if each not in members.failures}
-        keepers = [each.id for each in members.keeping(self._flush._replace(buckets=[self._bucket]))]
+        keepers = [each.id for each in members.keeping(self._undo.flush._replace(buckets=[self._bucket]))]
         if not keepers:
             raise click.ClickException(f"{failure_text(members.failures)}. {UNFINISHED}: start what is down")
         topology = Topology()
         # In a bucket with other slots, the keys have other owners. Then the members that have the rows do the work.
-        topology.install(present if slots_of_bucket(target.number) == self._slots else self._document)
+        topology.install(present if slots_of_bucket(target.number) == self._slots else self._undo.document)
         at_once = max(1, min(SLOTS_AT_ONCE_MAX, BYTES_AT_ONCE * len(self._slots) // max(1, self._bucket.size_bytes)))
-        head = self._flush.number, self._document.encode(), self._bucket.prefix, keepers
+        head = self._undo.flush.number, self._undo.document.encode(), self._bucket.prefix, keepers
         prefix = BucketIncarnation(target.number, target.incarnation).prefix
         shares = share_out(sorted(self._left), topology, working, keepers)
-        return {working[each]: Order(*head, slots, at_once, prefix, self._mode) for each, slots in shares.items()}
+        return {working[each]: Order(*head, slots, at_once, prefix, self._undo.mode) for each, slots in shares.items()}
 
     def _follow(self, orders: Mapping[Member, Order], show: Callable[[float], None]) -> dict[Member, Progress]:
         """Gives the orders, and returns the last progress of each when it has ended or its member has failed. It returns early if
@@ -154,10 +140,10 @@ class _BucketUndo:
         while any(not each.has_ended and member not in members.failures for member, each in reports.items()):
             time.sleep(POLL_S)
             asked = self._ask(
-                members.clients, lambda member: ("PROGRESS", str(self._flush.number), ids.get(member, ""))
+                members.clients, lambda member: ("PROGRESS", str(self._undo.flush.number), ids.get(member, ""))
             )
             reports |= {member: msgspec.msgpack.decode(asked[member], type=Progress) for member in asked.keys() & ids}
-            if any(each.error and not (each.failed_keeper and self._partial) for each in reports.values()):
+            if any(each.error and not (each.failed_keeper and self._undo.partial) for each in reports.values()):
                 break
             show(1 - (len(self._left) - sum(each.slots for each in reports.values())) / len(self._slots))
         return reports
@@ -174,26 +160,17 @@ class _BucketUndo:
         lost = {member: reason for member, reason in members.failures.items() if member in keepers}
         if not (self._left and lost):
             return
-        if not self._partial:
+        if not self._undo.partial:
             advice = "start what is down, and run the command again"
             raise click.ClickException(f"{failure_text(lost)}. {UNFINISHED}: {advice}. Without these members, {TORN}")
-        warn(f"{members.check(self._flush, self._document, True) or failure_text(lost)}; {TORN}")
+        warn(f"{self._undo.check_members() or failure_text(lost)}; {TORN}")
 
     def _ask(
         self, asked: Iterable[Member], words_for: Callable[[Member], tuple[str | bytes, ...]]
     ) -> dict[Member, Any]:
         """Sends RW.UNDO to those of these members that have not failed, and returns the replies. It notes new failures."""
-        members = self._members
 
         def ask(member: Member) -> Any:
-            return patiently(lambda: members.clients[member].call("RW.UNDO", *words_for(member), timeout_s=TIMEOUT_S))
+            return self._members.clients[member].call("RW.UNDO", *words_for(member), timeout_s=TIMEOUT_S)
 
-        with ThreadPoolExecutor(THREADS) as pool:
-            requests = {member: pool.submit(ask, member) for member in asked if member not in members.failures}
-        replies = {}
-        for member, request in requests.items():
-            try:
-                replies[member] = request.result()
-            except CallError as error:
-                members.failures[member] = error.reason
-        return replies
+        return ask_each(asked, self._members.failures, ask)

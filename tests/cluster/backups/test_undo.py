@@ -183,7 +183,7 @@ def test_an_undo_stops_for_a_member_that_dies_and_its_flush_stays_until_it_is_fi
 
 
 def test_the_download_never_destroys_the_last_copy(cluster, tmp_path, monkeypatch):
-    monkeypatch.setattr("ringwise.cli.undo.undo_at_nodes", lambda flush, *_: flush.buckets)  # as on a full disk
+    monkeypatch.setattr("ringwise.cli.undo.undo_at_nodes", lambda undo, _: undo.flush.buckets)  # as on a full disk
 
     def ask(*words):
         return patiently(lambda: call(cluster.port, *words))
