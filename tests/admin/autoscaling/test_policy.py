@@ -18,8 +18,8 @@ IDLE, BUSY = Resources(0, 0, 0), Resources(850, 0, 0)
 
 def lasting(usage: list[Resources], copies: int = 3, down: Sequence[str] = (), unmeasured: int = 0) -> Decision:
     policy, nodes = Policy(LIMITS, 0), len(usage) + unmeasured
-    assert not policy.decide(0, nodes, usage, copies, down).change
-    return policy.decide(1000, nodes, usage, copies, down)
+    assert not policy.decide(0, Layout([""] * nodes, copies), dict(enumerate(usage)), copies, down).change
+    return policy.decide(1000, Layout([""] * nodes, copies), dict(enumerate(usage)), copies, down)
 
 
 @pytest.mark.parametrize(
@@ -61,7 +61,11 @@ def test_a_cluster_grows_while_a_member_is_down() -> None:
 def test_a_change_needs_a_lasting_reason_and_a_cool_down(pattern: list[Resources], times: list[int]) -> None:
     policy = Policy(LIMITS, 0)
     loads = {10 * step: [pattern[step % len(pattern)]] * 4 for step in range(35)}
-    assert [now_s for now_s, usage in loads.items() if policy.decide(now_s, 4, usage, 3, ()).change] == times
+    assert [
+        now_s
+        for now_s, usage in loads.items()
+        if policy.decide(now_s, Layout([""] * 4, 3), dict(enumerate(usage)), 3, ()).change
+    ] == times
 
 
 @given(st.integers(3, 12), st.integers(0, 20_000), st.integers(0, 2000))
@@ -77,7 +81,7 @@ def test_under_a_steady_load_no_change_is_taken_back(nodes: int, requests: int, 
 def in_racks(racks: str, requests: float) -> Decision:
     """Each letter is the rack of a node. Each of three racks has all slots, so its nodes share these requests."""
     policy, usage = Policy(LIMITS, 0), [Resources(requests / racks.count(rack), 0, 0) for rack in racks]
-    return [policy.decide(now_s, len(racks), usage, 3, (), Layout(racks, 3)) for now_s in (0, 1000)][-1]
+    return [policy.decide(now_s, Layout(racks, 3), dict(enumerate(usage)), 3, ()) for now_s in (0, 1000)][-1]
 
 
 @pytest.mark.parametrize(

@@ -101,9 +101,7 @@ class Autoscaler:
         racks = {node: state.racks.get(names[0], "") for node, names in members.items()}
         smallest = Counter(racks.values()).most_common()[-1][0]
         layout = Layout([racks.get(node, smallest) for node in nodes], max(1, copies[0]))
-        change, reason, load = self.policy.decide(
-            now_s, len(nodes), [*usage.values()], max(copies), [*state.down, *absent], layout, [*usage]
-        )
+        change, reason, load = self.policy.decide(now_s, layout, usage, max(copies), [*state.down, *absent])
         if change > 0:
             if not self.dry_run:
                 self.provider.add(change)

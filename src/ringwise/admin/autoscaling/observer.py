@@ -9,7 +9,7 @@ from typing import TypeAlias
 from ringwise.admin.autoscaling.policy import Resources
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, CallError, NodeClient
 from ringwise.client.routing import parse_address
-from ringwise.core.cluster.copies import UNNAMED, Copies, parse_copies
+from ringwise.core.cluster.copies import Copies, parse_copies
 
 Info: TypeAlias = dict[str, str]
 
@@ -69,10 +69,10 @@ class Observer:
             copies=[parse_copies(str(bucket["n"])) for bucket in self._newest.json("RW.BUCKET", "LIST")],
             members=members,
             down=sorted({*members} - alive),
-            datacenters={member["node"]: member.get("datacenter", UNNAMED) for member in topology["members"]},
+            datacenters={member["node"]: member["datacenter"] for member in topology["members"]},
             usage={name: each for name, each in usage.items() if each is not None},
             racks={member["node"]: member["rack"] for member in topology["members"]},
-            machines={member["node"]: member.get("machine", "") for member in topology["members"]},
+            machines={member["node"]: member["machine"] for member in topology["members"]},
             heal_after_s=topology["heal_after_s"],
         )
 

@@ -10,7 +10,7 @@ under a steady load no change is taken back.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from statistics import fmean
 from typing import NamedTuple
@@ -67,30 +67,24 @@ class Policy:
         self._since_s = now_s
 
     def decide(
-        self,
-        now_s: float,
-        nodes: int,
-        usage: Sequence[Resources],
-        copies: int,
-        down: Sequence[str],
-        layout: Layout | None = None,
-        measured: Sequence[int] = (),
+        self, now_s: float, layout: Layout, usage: Mapping[int, Resources], copies: int, down: Sequence[str]
     ) -> Decision:
         """Returns how many nodes to add or drain now, and why. No change of the members may be under way.
 
-        `usage` has the load of the nodes that could be measured, and `measured` their indexes in the `layout`. Without a
-        layout, there are no racks. `copies` is the largest N of any bucket. No node is drained while `down` names a member.
+        `usage` has the load of the nodes that could be measured, by their indexes in the `layout`. `copies` is the largest N of
+        any bucket. No node is drained while `down` names a member.
         """
         limits = self._limits
         if not usage:
             self._direction = 0
             return Decision(0, "the load is not measured yet")
-        shares = [[used / most for used, most in zip(each, limits.capacity, strict=True)] for each in usage]
-        layout = layout or Layout([""] * nodes, copies)
-        measured = measured or range(len(usage))
-        fullest = [shares[measured.index(node)] for node in layout.fullest(measured)]
+        nodes = len(layout.racks)
+        shares = {
+            node: [used / most for used, most in zip(usage[node], limits.capacity, strict=True)] for node in usage
+        }
+        fullest = [shares[node] for node in layout.fullest([*usage])]
         load, resource = max(zip(map(fmean, zip(*fullest, strict=True)), RESOURCE_NAMES, strict=True))
-        change, reason = self._wanted(layout, load, max(map(max, shares)), copies)
+        change, reason = self._wanted(layout, load, max(map(max, shares.values())), copies)
         if change < 0 and layout.needs_last_node:
             change = 0
             reason = f"{reason}, but the last node is the only one in its rack"
