@@ -26,7 +26,9 @@ from ringwise.core.status_conditions import Conditions
 from ringwise.runtime import peer_dialer, peer_link, resolver
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import Authenticator, PasswordAuthenticator
-from ringwise.runtime.peers import SEND_BUFFER_BYTES_MAX, Dialer, PeerLink, Peers
+from ringwise.runtime.peer_dialer import Dialer
+from ringwise.runtime.peer_link import SEND_BUFFER_BYTES_MAX, PeerLink
+from ringwise.runtime.peers import Peers
 from ringwise.runtime.sockets import unix_socket_name
 from ringwise.runtime.turn import Turn
 

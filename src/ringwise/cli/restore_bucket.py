@@ -25,7 +25,7 @@ from ringwise.admin.transfer.entry import COLLECTIONS, PAGE_KEYS, Collector, Ent
 from ringwise.admin.transfer.fingerprint import wall_ms
 from ringwise.admin.transfer.importer import Importer
 from ringwise.admin.transfer.journal import Journal
-from ringwise.admin.transfer.members import MemberTable
+from ringwise.admin.transfer.members import MemberTable, in_batches
 from ringwise.cli.export_import import LISTED_MAX, key_progress
 from ringwise.cli.jobs import progress
 from ringwise.cli.output import counted, print_json
@@ -141,19 +141,8 @@ def _parts_in(backup: Backup, bucket: Bucket, show: Callable[[int], None]) -> It
 
 def _merged(client: BucketClient, parts: Iterator[tuple[bytes, SavedPart]]) -> Iterator[tuple[bytes, int | Unwritten]]:
     """Sends the parts in batches, and yields the key and the outcome of each."""
-    while batch := _next_batch(parts):
+    for batch in in_batches(parts, PAGE_KEYS, MERGED_BYTES_AT_ONCE, lambda each: each[1].size_bytes):
         yield from zip(map(itemgetter(0), batch), client.merge(batch), strict=True)
-
-
-def _next_batch(parts: Iterator[tuple[bytes, SavedPart]]) -> list[tuple[bytes, SavedPart]]:
-    batch = []
-    size_bytes = 0
-    for key, part in parts:
-        batch.append((key, part))
-        size_bytes += part.size_bytes
-        if len(batch) == PAGE_KEYS or size_bytes >= MERGED_BYTES_AT_ONCE:
-            break
-    return batch
 
 
 def has_keys(backup: Backup, label: str) -> bool:

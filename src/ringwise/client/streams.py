@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 from ringwise.client.commands import Command, Text, as_bytes, checked_count, checked_timeout, mapping, request
-from ringwise.client.types import AMOUNT_MAX
+from ringwise.client.types import AMOUNT_MAX, field_words
 
 
 class StreamEntry(NamedTuple):
@@ -19,9 +19,7 @@ class StreamEntry(NamedTuple):
 def add(
     key: bytes, fields: Mapping[str, Text] | Mapping[bytes, Text], keep: int | None, level: str | None
 ) -> Command[str]:
-    pairs = [part for item in fields.items() for part in (as_bytes(item[0], "field"), as_bytes(item[1], "value"))]
-    if not pairs:
-        raise ValueError("name at least one field")
+    pairs = field_words(fields)
     trim = () if keep is None else (b"MAXLEN", _number(keep, "keep", 0))
     return request((b"XADD", key, *trim, b"*", *pairs), level, True, bytes.decode)
 

@@ -174,10 +174,14 @@ def _named(names: Iterable[Text], what: str) -> list[bytes]:
 
 
 def put_fields(key: bytes, fields: Mapping[str, Text] | Mapping[bytes, Text], level: str | None) -> Command[int]:
+    return request((b"HSET", key, *field_words(fields)), level, True, int)
+
+
+def field_words(fields: Mapping[str, Text] | Mapping[bytes, Text]) -> list[bytes]:
     pairs = [part for item in fields.items() for part in (as_bytes(item[0], "field"), as_bytes(item[1], "value"))]
     if not pairs:
         raise ValueError("name at least one field")
-    return request((b"HSET", key, *pairs), level, True, int)
+    return pairs
 
 
 def get_field(key: bytes, field: Text, level: str | None) -> Command[bytes | None]:

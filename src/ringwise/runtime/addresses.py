@@ -12,7 +12,7 @@ from itertools import chain
 from ringwise.core.cluster.copies import datacenter_named
 from ringwise.core.cluster.document import Member, NodeId
 from ringwise.core.gossip.packets import HOST_BYTES_MAX
-from ringwise.runtime import log, systemd
+from ringwise.runtime import systemd
 from ringwise.runtime.resolver import Resolver, family_of
 from ringwise.runtime.settings import Settings, StartError, hosts_in
 from ringwise.runtime.sockets import check_ports, listening_addresses, socket_address
@@ -75,8 +75,7 @@ async def _search_own_host(settings: Settings, resolver: Resolver) -> str:
     deadline_s = loop.time() + MEMBER_WAIT_S
     while (host := await own_host(settings, resolver)) is None:
         if not is_told:
-            log.warning("waiting", reason=NO_ROUTE)
-            systemd.notify(f"waiting: {NO_ROUTE}")
+            systemd.report_wait(NO_ROUTE)
         is_told = True
         await asyncio.sleep(ROUTE_PAUSE_S)
         if is_member and loop.time() >= deadline_s:

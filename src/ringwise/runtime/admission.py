@@ -21,7 +21,8 @@ from ringwise.core.cluster.paxos import ProposalFailed
 from ringwise.core.errors import NotReady
 from ringwise.core.node import Node
 from ringwise.runtime import log, systemd
-from ringwise.runtime.peers import Dialer, Peers
+from ringwise.runtime.peer_dialer import Dialer
+from ringwise.runtime.peers import Peers
 from ringwise.runtime.settings import Settings, StartError
 from ringwise.runtime.sockets import address_text
 from ringwise.runtime.turn import Turn
@@ -102,8 +103,7 @@ class Admission:
             self._node.conditions.set("refill_lacks_room", "the disk has no room for a refill beside the old data")
             if not is_told:
                 reason = f"the disk has no room for a refill: enlarge it, or delete {last_set_aside(directory)}"
-                log.warning("waiting", reason=reason)
-                systemd.notify(f"waiting: {reason}")
+                systemd.report_wait(reason)
             is_told = True
             await asyncio.sleep(QUIET_S)
         self._node.conditions.clear("refill_lacks_room")
@@ -147,8 +147,7 @@ class Admission:
                     NotReady("this node is at a new address, and its --join does not name its cluster")
                 )
                 if not is_told:
-                    log.warning("waiting", reason=reason)
-                    systemd.notify(f"waiting: {reason}")
+                    systemd.report_wait(reason)
                 is_told = True
             await asyncio.sleep(POLL_S)
         self._peers.scout(())
@@ -213,8 +212,7 @@ class Admission:
             paxos.outbox += paxos.joining.requests(node.member, settings.process_count, now_ms)
             if loop.time() >= report_s and reason != (reason := self._why_waiting()):
                 report_s = loop.time() + QUIET_S
-                log.warning("waiting", reason=reason)
-                systemd.notify(f"waiting: {reason}")
+                systemd.report_wait(reason)
             await asyncio.sleep(POLL_S)
 
     def _why_waiting(self) -> str:

@@ -30,11 +30,9 @@ from ringwise.core.peers.messages import Hello, NodeId, encode
 from ringwise.runtime import log
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import Authenticator
-from ringwise.runtime.peer_dialer import DIAL_TIMEOUT_S, FOREIGN_PAUSE_S, PAUSE_MAX_S, PAUSE_MIN_S, Dialer
+from ringwise.runtime.peer_dialer import DIAL_TIMEOUT_S, Dialer
 from ringwise.runtime.peer_link import (
-    FULL_S,
     HELLO_TIMEOUT_S,
-    SEND_BUFFER_BYTES_MAX,
     SILENCE_MS_MAX,
     Address,
     PeerLink,
@@ -48,24 +46,6 @@ from ringwise.runtime.turn import Turn
 if TYPE_CHECKING:
     from ringwise.core.node import Node
 
-__all__ = [
-    "CALLERS_MAX",
-    "CALLER_S",
-    "DIAL_TIMEOUT_S",
-    "DIRECTIONS",
-    "FOREIGN_PAUSE_S",
-    "FULL_S",
-    "HELLO_TIMEOUT_S",
-    "PAUSE_MAX_S",
-    "PAUSE_MIN_S",
-    "SEND_BUFFER_BYTES_MAX",
-    "SILENCE_MS_MAX",
-    "STRANGER_SHOWN_S",
-    "Address",
-    "Dialer",
-    "PeerLink",
-    "Peers",
-]
 
 STRANGER_SHOWN_S = 600  # how long the last stranger that was refused stays a condition
 CALLER_S = 10.0  # for so long after its last Hello, a member that has dialled this empty node is remembered

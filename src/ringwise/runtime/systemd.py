@@ -32,3 +32,9 @@ def notify(status: str, *, ready: bool = False) -> None:
             sock.sendto(message.encode(), address)
     except OSError as error:
         log.warning("not_notified", socket=os.environ["NOTIFY_SOCKET"], reason=error)
+
+
+def report_wait(reason: str) -> None:
+    """Tells the log and systemd why the start of the node waits."""
+    log.warning("waiting", reason=reason)
+    notify(f"waiting: {reason}")

@@ -12,7 +12,7 @@ from collections import deque
 from typing import cast
 
 from ringwise.admin.supervision.dev_layout import HOST, NodeLayout
-from ringwise.runtime.peers import SILENCE_MS_MAX
+from ringwise.runtime.peer_link import SILENCE_MS_MAX
 from ringwise.runtime.settings import StartError
 
 UNDER_WAY_MAX = 4 * 1024 * 1024  # bytes in one direction of a connection, as a window of TCP

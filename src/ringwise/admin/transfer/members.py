@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 import weakref
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
 from typing import TypeAlias
 
@@ -111,17 +111,24 @@ def fits_one_record(members: Members) -> bool:
 
 
 def in_pages(pairs: Iterable[Pair]) -> Iterator[list[Pair]]:
-    page = []
+    return in_batches(pairs, PAGE_MEMBERS, PAGE_BYTES, lambda pair: len(pair[0]) + len(pair[1]))
+
+
+def in_batches[T](
+    items: Iterable[T], count_max: int, bytes_max: int, bytes_of: Callable[[T], int]
+) -> Iterator[list[T]]:
+    """Yields the items in lists of up to `count_max`. A list also ends with the item that brings it to `bytes_max`."""
+    batch = []
     size_bytes = 0
-    for pair in pairs:
-        page.append(pair)
-        size_bytes += len(pair[0]) + len(pair[1])
-        if len(page) == PAGE_MEMBERS or size_bytes >= PAGE_BYTES:
-            yield page
-            page = []
+    for item in items:
+        batch.append(item)
+        size_bytes += bytes_of(item)
+        if len(batch) == count_max or size_bytes >= bytes_max:
+            yield batch
+            batch = []
             size_bytes = 0
-    if page:
-        yield page
+    if batch:
+        yield batch
 
 
 def next_count(count: int, size_bytes: int) -> int:

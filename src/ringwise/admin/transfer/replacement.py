@@ -22,7 +22,7 @@ from msgspec import msgpack
 
 from ringwise.admin.transfer.entry import COLLECTIONS, Collector, Entry, Version, Words
 from ringwise.admin.transfer.fingerprint import wall_ms
-from ringwise.admin.transfer.members import PAGE_MEMBERS, Members, by_hash, in_order, in_pages, sizes_of
+from ringwise.admin.transfer.members import PAGE_MEMBERS, Members, by_hash, in_batches, in_order, in_pages, sizes_of
 from ringwise.client.errors import InvalidRequest
 from ringwise.client.pipeline import BATCH_BYTES
 from ringwise.core.data.types.or_list import stored_sort_key
@@ -170,14 +170,5 @@ def _stream_rows(members: Members) -> Iterator[Words]:
 
 def _in_parts(members: Iterable[Words]) -> Iterator[list[bytes]]:
     """Yields the arguments of the members in lists that each fit into one command."""
-    words: list[bytes] = []
-    size_bytes = 0
-    for member in members:
-        words += member
-        size_bytes += sum(map(len, member))
-        if len(words) >= PAGE_MEMBERS * len(member) or size_bytes >= BATCH_BYTES:
-            yield words
-            words = []
-            size_bytes = 0
-    if words:
-        yield words
+    for batch in in_batches(members, PAGE_MEMBERS, BATCH_BYTES, lambda member: sum(map(len, member))):
+        yield list(chain.from_iterable(batch))
