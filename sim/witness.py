@@ -20,11 +20,12 @@ from ringwise.core.data import record
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.merging.reading import is_dead
-from ringwise.core.data.merging.removals import removed_members, without_members
+from ringwise.core.data.merging.removals import with_removed_members, without_members
 from ringwise.core.data.merging.versions import seen_dots
 from ringwise.core.data.record import Record
 from ringwise.core.data.types.counter import YIELDS, is_session, is_value
 from ringwise.core.handoff.hints import BUCKET as HINTS
+from ringwise.core.hybrid_clock import stamp_at
 from sim.history import Dot, Vector, Violation
 
 
@@ -273,3 +274,10 @@ def show_dot(dot: Dot) -> str:
 
 def show_vector(vector: Vector) -> str:
     return "{" + ", ".join(show_dot(dot) for dot in sorted(vector.items())) + "}"
+
+
+def removed_members(record: bytes, wall_ms: int) -> list[bytes]:
+    """Returns the names of the members that were removed before `wall_ms`, and of which the record still has versions."""
+    indexed = with_removed_members(record)
+    removed = () if indexed is None else indexed.removal_stamps(0, indexed.removed.size)
+    return [name for name, stamp in removed if stamp < stamp_at(wall_ms)]

@@ -5,13 +5,14 @@ from random import Random
 
 import pytest
 from sim.small_trees import small_trees
+from sim.witness import removed_members
 from tests.core.changes import BUCKET, Stopped
 from tests.core.data.replicas import LIMIT, meet, merge_keeps_its_laws, replicas
 from tests.core.forms import ALWAYS, NEVER, opening
 
 from ringwise.core.data import record as records
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, index_state
-from ringwise.core.data.merging import reading, removals
+from ringwise.core.data.merging import reading
 from ringwise.core.data.merging.field_times import revives_field
 from ringwise.core.data.merging.lifetime import lifetime
 from ringwise.core.data.merging.validation import check_record
@@ -114,7 +115,7 @@ def check(state, times_ms):
         assert lifetime(whole).ends_ms == life.ends_ms
         for ms in times_ms:
             assert reading.visible_version(whole, ms) is None or ms < life.ends_ms
-            assert ms >= life.due_ms or not (reading.is_dead(whole, ms) or removals.removed_members(whole, ms))
+            assert ms >= life.due_ms or not (reading.is_dead(whole, ms) or removed_members(whole, ms))
         assert not life.ends_ms or reading.visible_version(whole, life.ends_ms - 1) is not None
         check_record(whole)
 

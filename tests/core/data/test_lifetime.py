@@ -4,12 +4,13 @@ import random
 from contextlib import suppress
 
 import pytest
+from sim.witness import removed_members
 from tests.core import changes
 from tests.core.data.replicas import Replica
 
 from ringwise.core.data.ballots import NO_BALLOT
 from ringwise.core.data.collections import indexed_collection
-from ringwise.core.data.merging import reading, removals, versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.lifetime import LINGER_MS, NEVER, lifetime
 from ringwise.core.data.merging.register import Register
 from ringwise.core.data.merging.versions import Write
@@ -63,7 +64,7 @@ def test_a_key_ends_at_its_end_and_nothing_is_collected_before_it_is_due(first_s
         expiries = {each.expiry_ms for each in versions.living_versions(record)}
         for ms in {max(now_ms, each + step) for each in expiries | {now_ms + 10**6} for step in (-1, 0, 1)}:
             assert (reading.visible_version(record, ms) is not None) == (ms < life.ends_ms)
-            assert ms >= life.due_ms or not (reading.is_dead(record, ms) or removals.removed_members(record, ms))
+            assert ms >= life.due_ms or not (reading.is_dead(record, ms) or removed_members(record, ms))
         if 0 < life.due_ms < NEVER:
             assert reading.is_dead(record, max(life.due_ms, now_ms + 1)), "or it would be looked at again and again"
         if 0 < life.ends_ms < NEVER and not life.lingers and life.due_ms:

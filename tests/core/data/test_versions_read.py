@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import permutations
 
 import pytest
+from sim.witness import removed_members
 from tests.core.changes import (
     AddElements,
     AddMembers,
@@ -262,11 +263,11 @@ def test_v8_remains_of_a_removed_member_are_found_and_dropped(entry: str, form: 
             a, SetFields(((other, b"1"),), MEGABYTE) if entry == HASH.entry else SetScores(((other, 1.0),), 0, MEGABYTE)
         )
         change(a, add)
-        assert removals.removed_members(a.state, WALL_MS) == []
+        assert removed_members(a.state, WALL_MS) == []
         a.stamp = THEN - 1
         change(a, remove)
-        assert removals.removed_members(a.state, WALL_MS) == [], "not before that time"
-        assert removals.removed_members(a.state, WALL_MS + 1) == [b"m"]
+        assert removed_members(a.state, WALL_MS) == [], "not before that time"
+        assert removed_members(a.state, WALL_MS + 1) == [b"m"]
         assert [removals.is_removed(a.state, b"m", WALL_MS + late) for late in (0, 1)] == [False, True]
         assert not removals.is_removed(a.state, other, WALL_MS + 1)
         b.merge(a.state)
@@ -277,7 +278,7 @@ def test_v8_remains_of_a_removed_member_are_found_and_dropped(entry: str, form: 
         assert digest != removals.digest_of_member(b.state, b"m")
         left = removals.without_members(a.state, [b"m"])
         assert type(left) is type(a.state)
-        assert removals.removed_members(left, WALL_MS + 1) == [] and not removals.digest_of_member(left, b"m")
+        assert removed_members(left, WALL_MS + 1) == [] and not removals.digest_of_member(left, b"m")
         assert shown(left, WALL_MS) == shown(a.state, WALL_MS)
         assert versions.merge(left, a.state) == left, "nobody brings it back"
 
@@ -286,7 +287,7 @@ def test_v8_other_records_have_no_removed_members() -> None:
     (node,) = replicas(1)
     node.set(b"\0hg")
     for state in (b"", node.state):
-        assert removals.removed_members(state, WALL_MS) == [] and not removals.is_removed(state, b"m", WALL_MS)
+        assert removed_members(state, WALL_MS) == [] and not removals.is_removed(state, b"m", WALL_MS)
         assert removals.digest_of_member(state, b"m") == b""
         assert removals.without_members(state, [b"m"]) == state
 

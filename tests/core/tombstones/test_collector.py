@@ -6,6 +6,7 @@ from functools import partial
 from itertools import pairwise
 
 import pytest
+from sim.witness import removed_members
 from tests.core.nodes import Cluster, Heard
 from tests.core.outages import isolate, rejoin, settle
 from tests.core.tombstones.deletions import (
@@ -26,7 +27,7 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ALL, LINEARIZABLE, ONE, QUORUM
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import BucketIncarnation, key_of
-from ringwise.core.data.merging import reading, removals, versions
+from ringwise.core.data.merging import reading, versions
 from ringwise.core.data.merging.lifetime import NEVER
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.data.record import size_of
@@ -617,9 +618,9 @@ def test_the_rest_of_a_removed_member_waits_for_an_owner_that_is_away() -> None:
     increment(cluster, a, b"m")
     change_scores(cluster, a, "score_remove", b"m")
     idle(cluster)
-    assert removals.removed_members(held(cluster)[0], cluster.wall_ms) == [b"m"]
+    assert removed_members(held(cluster)[0], cluster.wall_ms) == [b"m"]
     rejoin(cluster, c)
-    until(cluster, lambda: not any(removals.removed_members(record, cluster.wall_ms) for record in held(cluster)))
+    until(cluster, lambda: not any(removed_members(record, cluster.wall_ms) for record in held(cluster)))
     assert [set(reading.scores(record, cluster.wall_ms) or ()) for record in held(cluster)] == [{b"n"}] * 3
 
 

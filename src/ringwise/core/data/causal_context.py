@@ -11,7 +11,7 @@ no key and kept no token.
 """
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Protocol
 
 import msgspec
@@ -108,6 +108,13 @@ class Progress(msgspec.Struct, frozen=True, gc=False):
         if other.cloud and not all(map(self.has_seen, other.cloud)):
             return False
         return not any(map(other.contains, self.missing))
+
+    def dots_beyond(self, other: Progress) -> Iterator[Dot]:
+        """Yields the dots that this state has seen, and `other` has not."""
+        for actor, last in self.vector.items():
+            counters = range(other.vector.get(actor, 0) + 1, last + 1)
+            yield from ((actor, counter) for counter in counters if (actor, counter) not in other.cloud)
+        yield from (dot for dot in self.cloud if not other.has_seen(dot))
 
     def missing_in_join(self, other: Progress) -> frozenset[Dot]:
         """Returns the dots of the changes that are still missing after this state and `other` have merged."""

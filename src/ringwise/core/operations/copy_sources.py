@@ -16,7 +16,7 @@ from ringwise.core.data.types.or_list import EDITED, Elements, elements
 from ringwise.core.data.types.or_map import KINDS, LIST, SORTED, STREAM
 from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.data.types.or_stream import Stream, stream_in
-from ringwise.core.operations.streams import copied_group
+from ringwise.core.operations.streams import copied_group, copied_head
 
 _HEAD_KEY = stream_rows.HEAD_NAME.removeprefix(stream_rows.NAME_LENGTH)
 
@@ -124,4 +124,4 @@ class _Stream(Source):
         return dict.fromkeys(map(sort_key_of, self._stream.rows(stream_rows.GROUPS, stream_rows.GROUPS)))
 
     def ending(self) -> Batch:
-        return [(_HEAD_KEY, self.role, self._stream.head()._replace(epoch=stream_rows.NO_EPOCH).value())]
+        return [(_HEAD_KEY, self.role, copied_head(self._stream))]

@@ -25,7 +25,7 @@ from ringwise.core.data.types.or_map import HASH, KINDS, LIST, STREAM, Field, sc
 from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.data.types.or_stream import Stream, stream_in
 from ringwise.core.errors import NotANumber
-from ringwise.core.operations.streams import copied_group
+from ringwise.core.operations.streams import copied_group, copied_head
 from ringwise.core.slices import paced
 
 STRING = ""  # This is the role of a string or a counter. Any other type has the content type of its members.
@@ -188,7 +188,7 @@ def _rows_of(stream: Stream) -> Iterator[Member]:
     """Yields a stream's rows without its groups. The entries come first, or XAUTOCLAIM could drop their pending entries."""
     for section in (stream_rows.ENTRIES, stream_rows.CONSUMERS, stream_rows.PENDING):
         yield from (Member(b"", row.value) for row in stream.rows(section, section))
-    yield Member(b"", stream.head()._replace(epoch=stream_rows.NO_EPOCH).value())
+    yield Member(b"", copied_head(stream))
 
 
 def _groups_of(stream: Stream) -> list[Member]:

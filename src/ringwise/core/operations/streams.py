@@ -236,11 +236,15 @@ def copied_group(stream: Stream, group: rows.Group) -> bytes:
     return rows.Group(group.name, read, [rows.Cursor(last, rows.NO_EPOCH, [], [])]).value()
 
 
+def copied_head(stream: Stream) -> bytes:
+    return stream.head()._replace(epoch=rows.NO_EPOCH).value()
+
+
 def copied_rows(stream: Stream) -> list[bytes]:
     """Returns the encoded rows from which `stream_store` makes a copy of the stream."""
     groups = [copied_group(stream, group) for group in stream.groups()]
     others = [*stream.rows(rows.CONSUMERS, rows.CONSUMERS), *stream.rows(rows.PENDING, ENTRIES)]
-    return [*groups, *[each.value for each in others], stream.head()._replace(epoch=rows.NO_EPOCH).value()]
+    return [*groups, *[each.value for each in others], copied_head(stream)]
 
 
 def stream_store(working_copy: WorkingCopy, bytes_max: int, values: Sequence[bytes]) -> None:

@@ -32,7 +32,7 @@ def with_types(state: IndexedCollection, roles: Container[str]) -> bytes:
         return state
     if kept := [body for body in state.bodies if body.content_type in roles]:
         return of_bodies(kept, state.others, state.progress, state.world, state.partial)
-    return encode(state.with_siblings(list(state.others)), state.progress.missing)
+    return encode(state.without_rows(), state.progress.missing)
 
 
 def share_a_type(one: IndexedCollection, other: IndexedCollection) -> bool:

@@ -179,9 +179,4 @@ def missing_after(record: bytes, state: IndexedCollection | Record, client: DotS
     progress = state.progress
     if sum(max(0, last - progress.vector.get(actor, 0)) for actor, last in client.vector.items()) > MISSING_MAX:
         return {*progress.missing}  # as for other records: the write replaces all that these changes have replaced
-    new = {
-        (actor, counter)
-        for actor, last in client.vector.items()
-        for counter in range(progress.vector.get(actor, 0) + 1, last + 1)
-    }
-    return {*progress.missing, *(dot for dot in new | client.cloud if not progress.has_seen(dot))}
+    return {*progress.missing, *Progress.of(client).dots_beyond(progress)}

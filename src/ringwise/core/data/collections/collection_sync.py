@@ -24,7 +24,7 @@ from ringwise.core.data.collections import deltas
 from ringwise.core.data.collections.collection_excerpts import excerpt, is_excerpt, shows_type
 from ringwise.core.data.collections.deltas import Revision
 from ringwise.core.data.collections.differences import bridge
-from ringwise.core.data.collections.head import collection_in, encode_head, is_inline
+from ringwise.core.data.collections.head import collection_in, encode_with_pages, is_inline
 from ringwise.core.data.collections.indexed_collection import IndexedCollection, as_indexed, copy_of
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, may_wait
 from ringwise.core.data.collections.pages import Snapshot
@@ -130,7 +130,7 @@ def answer(record: bytes, question: bytes) -> bytes | None:
 def _with_all_pages(state: IndexedCollection) -> bytes:
     if not (is_inline(state) or may_wait.get()):  # a batch of these would take the event loop too long
         raise PageCold(lambda: None)
-    return encode_head(state, [tree.with_root(tree.in_memory(), tree.snapshot) for tree in state.trees], None)
+    return encode_with_pages(state, state)
 
 
 def progress_in(question: bytes) -> Progress:
@@ -189,6 +189,10 @@ class _Stub(msgspec.Struct, array_like=True, frozen=True, omit_defaults=True):
 _stub_decoder = msgspec.msgpack.Decoder(_Stub)
 
 
+def _decode_stub(stub: bytes) -> _Stub:
+    return _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :])
+
+
 def stub(state: IndexedCollection) -> bytes:
     try:
         last, text = _for_people(state)
@@ -201,7 +205,7 @@ def stub(state: IndexedCollection) -> bytes:
 
 def placement_in(stub: bytes) -> tuple[Sequence[Sibling], Progress]:
     """Returns what an owner needs to place a staged copy (V11): the versions that belong to no member, and the progress."""
-    content = _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :])
+    content = _decode_stub(stub)
     return content.others, Progress.of(content, content.missing)
 
 
@@ -214,7 +218,7 @@ def head_of_change(change: bytes) -> bytes:
 
 def head_in(stub: bytes) -> bytes:
     """Returns a record without members that has the context and the greatest stamp of the stub's collection."""
-    content = _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :])
+    content = _decode_stub(stub)
     tombstone = Sibling(*content.last, content.stamp, 0, 0, MEMBER_TOMBSTONE, False, b"")
     return records.encode(records.Record(content.vector, content.cloud, [tombstone]))
 
@@ -245,7 +249,7 @@ def summary(record: bytes) -> bytes:
     record = encoded_or_stub(state if state is not None and is_worth_ranges(state) else record)
     if not is_stub(record):
         return record
-    content = _stub_decoder.decode(memoryview(record)[FORM_AT + 1 :])
+    content = _decode_stub(record)
     version = Sibling(*content.last, content.stamp, 0, 0, "", False, content.text)
     return records.encode(Record(content.vector, content.cloud, [version]))
 
@@ -276,7 +280,7 @@ def continues(stub: bytes, record: bytes) -> bool:
 
 
 def progress_of(stub: bytes) -> Progress:
-    content = _stub_decoder.decode(memoryview(stub)[FORM_AT + 1 :])
+    content = _decode_stub(stub)
     return Progress.of(content, content.missing)
 
 

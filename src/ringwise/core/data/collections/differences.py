@@ -57,7 +57,7 @@ def difference(state: IndexedCollection, record: bytes) -> Delta:
                 lost.add(each.dot)
                 names.update([name_of(each)] if is_row(each) else ())
     alive = records.dots_in(new)
-    gone = set(_dots_beyond(mine, theirs)) - alive
+    gone = set(mine.dots_beyond(theirs)) - alive
     covered = sorted(lost | (gone & mine.missing))
     overwritten = sorted(gone - mine.missing)
     return Delta(sorted(names), covered, sorted(new, key=records.order), overwritten, sorted(alive & mine.missing))
@@ -79,10 +79,3 @@ def _differing(
     theirs = other.versions() if isinstance(other, IndexedCollection) else other.siblings
     yield few if are_left else all_versions(state), ()
     yield state.others, (each for each in theirs if not state.has_version(each))
-
-
-def _dots_beyond(mine: Progress, theirs: Progress) -> Iterator[Dot]:
-    for actor, last in mine.vector.items():
-        counters = range(theirs.vector.get(actor, 0) + 1, last + 1)
-        yield from ((actor, counter) for counter in counters if (actor, counter) not in theirs.cloud)
-    yield from (dot for dot in mine.cloud if not theirs.has_seen(dot))

@@ -118,6 +118,11 @@ def encode_head(record: bytes, trees: Sequence[Tree], generation: Generation | N
     return b"%b%b%c%b%b" % (ballots, state[CHECKSUM], HEAD, xxh3_64_digest(state[CHECKSUM] + body), body)
 
 
+def encode_with_pages(record: bytes, state: IndexedCollection) -> bytes:
+    """Encodes a head that has all pages of `state`, the collection in `record`. It may read the disk."""
+    return encode_head(record, [tree.with_root(tree.in_memory(), tree.snapshot) for tree in state.trees], None)
+
+
 def is_head(stored: bytes) -> bool:
     # hot path
     form = stored[FORM_AT] if len(stored) > FORM_AT else 0

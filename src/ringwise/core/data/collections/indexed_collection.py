@@ -212,6 +212,10 @@ class IndexedCollection(Indexed):
         vector, cloud, _ = self.progress.lists()
         return Record(vector, cloud, siblings, self.world, self.partial)
 
+    def without_rows(self) -> Record:
+        """Returns a decoded record that has this collection's context, and the versions that belong to no member."""
+        return self.with_siblings(list(self.others))
+
     def encoded(self, may_pause: bool = False) -> bytes:
         """Returns the complete bytes of the record. With `may_pause`, other work may run meanwhile.
 

@@ -153,6 +153,7 @@ class Reconciliation:
 
     def mirror(self) -> bytes:
         """Returns the finished copy of the owner's record."""
+        assert self.is_done, "some ranges still differ"
         state = _collection_of(self.head)
         trees = [kind.with_root(tree.root, tree.snapshot) for kind, tree in zip(state.trees, self.trees, strict=True)]
         return with_collection(self.head, with_trees(state, trees))

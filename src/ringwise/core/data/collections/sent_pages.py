@@ -11,7 +11,7 @@ from itertools import count
 
 from msgspec import Struct
 
-from ringwise.core.data.collections.head import Generation, encode_head, is_inline
+from ringwise.core.data.collections.head import Generation, encode_head, encode_with_pages, is_inline
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.pages import (
     NUMBER_BYTES,
@@ -43,7 +43,7 @@ def check_pages(pages: Pages) -> None:
 def pages_and_head(key: bytes, record: bytes, state: IndexedCollection) -> Generator[Pages, None, bytes]:
     """Yields the pages of a collection, and returns its head. A small one has all pages in its head. Raises PageUnreadable."""
     if is_inline(state):
-        return encode_head(record, [tree.with_root(tree.in_memory(), tree.snapshot) for tree in state.trees], None)
+        return encode_with_pages(record, state)
     yield Pages(key, 0, [])
     numbers = count()
     trees = []

@@ -39,7 +39,7 @@ def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
     if visible_version(record, 0) is None:  # The key is deleted, and has not expired.
         return record
     indexed = as_indexed(record)
-    state = records.unpack(record) if indexed is None else indexed.with_siblings(list(indexed.others))
+    state = records.unpack(record) if indexed is None else indexed.without_rows()
     late = [
         structs.replace(each, expiry_ms=until_ms + 1) if 0 < each.expiry_ms <= until_ms else each
         for each in state.siblings

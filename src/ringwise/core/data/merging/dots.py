@@ -436,6 +436,7 @@ class DotSource:
         dots: list[Dot] = []
         while len(dots) < count:
             actor, first = self._next_dot(record, client)
+            assert not (record.has(actor, first) or client.has(actor, first)), "a dot would be issued twice"
             end = min(first + count - len(dots), COUNTER_MAX + 1)
             more = [(actor, counter) for counter in range(first, end)]
             record.add(more)

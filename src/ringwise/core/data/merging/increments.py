@@ -20,7 +20,7 @@ def with_session_version(record: bytes, version: Sibling, covered: collection_ch
     """
     if (indexed := as_indexed(record)) is not None and ended_members.Bulk.of(indexed).dot not in covered.cloud:
         return collection_changes.after_write(indexed, [version], covered, merge_states)
-    state = records.unpack(record) if indexed is None else indexed.with_siblings(list(indexed.others))
+    state = records.unpack(record) if indexed is None else indexed.without_rows()
     dots = DotSet(state)
     client = DotSet(covered)
     siblings = [*unseen(state.siblings, client), version]

@@ -208,9 +208,9 @@ def _by_trial(record: bytes) -> Lifetime:
 
 def _at_expiries(record: bytes) -> Lifetime:
     """Tests whether the key exists just before each of its expiries. Without a write, it can end at no other time."""
-    expiries = sorted({each.expiry_ms for each in versions.living_versions(record)} - {0})
-    expiring = expiring_hash(record)
     living = versions.living_versions(record)
+    expiries = sorted({each.expiry_ms for each in living} - {0})
+    expiring = expiring_hash(record)
     if expiring is not None or any(each.content_type == maps.FIELD_EXPIRY for each in living):
         last = [reading.fields_in(maps.HASH, record, ms).last_expiry_ms() for ms in (0, *expiries)]
         expiries = sorted({*expiries, *last} - {0})

@@ -316,7 +316,7 @@ def is_dead(record: bytes, wall_ms: int) -> bool:
     elif (indexed := as_indexed(record)) is not None and shows_anything(indexed, wall_ms):
         return False
     else:
-        state = records.unpack(record) if indexed is None else indexed.with_siblings(list(indexed.others))
+        state = records.unpack(record) if indexed is None else indexed.without_rows()
     siblings = state.siblings
     if len(siblings) == 1 and not (only := siblings[0]).content_type:  # as a SET with an expiry or a DEL leaves it
         has_ended = (only.tombstone or 0 < only.expiry_ms <= wall_ms) and only.stamp < stamp_at(wall_ms)

@@ -40,7 +40,7 @@ class DeadState(Struct, frozen=True):
     def of(cls, record: bytes, wall_ms: int) -> DeadState:
         """Condenses a record that is deleted or expired at `wall_ms`. No page of a large collection is read."""
         large = as_indexed(record)
-        state = large.with_siblings(list(large.others)) if large else records.unpack(records.head_of(record))
+        state = large.without_rows() if large else records.unpack(records.head_of(record))
         stamps = [each.stamp for each in state.siblings] + ([large.totals.oldest_stamp] if large else [])
         last_stamp = versions.max_stamp(record)
         kept = [

@@ -30,13 +30,6 @@ def with_removed_members(record: bytes) -> IndexedCollection | None:
     return indexed if indexed is not None and indexed.removed.size else None
 
 
-def removed_members(record: bytes, wall_ms: int) -> list[bytes]:
-    """Returns the names of the members that were removed before `wall_ms`, and of which the record still has versions."""
-    indexed = with_removed_members(record)
-    removed = () if indexed is None else indexed.removal_stamps(0, indexed.removed.size)
-    return [name for name, stamp in removed if stamp < stamp_at(wall_ms)]
-
-
 def is_removed(record: bytes, name: bytes, wall_ms: int) -> bool:
     """Returns whether the member `name` was removed before `wall_ms`, and the record still has versions of it."""
     indexed = index_of(record)

@@ -64,7 +64,7 @@ def check_head(record: bytes) -> int:
     """Does as `check_record` for a decoded head, whose members are checked with their pages."""
     collection = collection_in(record)
     assert collection is not None
-    without_members = records.encode(collection.with_siblings(list(collection.others)))
+    without_members = records.encode(collection.without_rows())
     if register.is_register(record):
         without_members = register.decode(record)._replace(state=without_members).encode()
     return max(check_record(without_members), versions.max_stamp(collection))

@@ -99,9 +99,6 @@ class Range(msgspec.Struct, frozen=True):
 
     def of(self, all_: Ranked) -> list[ScoredMember]:
         """Returns the (score, member) pairs that the range selects, in the order of the reply."""
-        if self.by == RANK:
-            first, end = self._ranks(len(all_))
-            return _slice(all_, first, end, reverse=self.reverse)
         if (span := self._span(all_)) is None:
             return [(score, member) for member, score in self._between_bytes(all_) if score is not None]
         return _slice(all_, *span, reverse=self.reverse)
@@ -125,19 +122,20 @@ class Range(msgspec.Struct, frozen=True):
         """Returns an upper bound for the number of selected members, and an iterator over (member, score). A member that was
         examined but not selected comes with None, so that the caller can pause often enough.
         """
-        span = self._ranks(len(all_)) if self.by == RANK else self._span(all_)
-        if span is None:
+        if (span := self._span(all_)) is None:
             return len(all_), self._between_bytes(all_)
         return len(range(*span)), ((member, score) for score, member in members_between(all_, *span))
 
     def ranks_in(self, all_: Ranked) -> range:
         """Returns a range of ranks that contains all selected members. If they need not be neighbours, it has all ranks."""
-        return range(*((self._ranks(len(all_)) if self.by == RANK else self._span(all_)) or (0, len(all_))))
+        return range(*(self._span(all_) or (0, len(all_))))
 
     def _span(self, all_: Ranked) -> tuple[int, int] | None:
-        """Returns (first rank, last rank + 1) of a range by score or by bytes, after its offset and count are applied. Returns
-        None for a range by bytes in a set with different scores, whose members need not be neighbours.
+        """Returns (first rank, last rank + 1) of the range, after its offset and count are applied. Returns None for a range by
+        bytes in a set with different scores, whose members need not be neighbours.
         """
+        if self.by == RANK:
+            return self._ranks(len(all_))
         if self.by == SCORE:
             first, end = self._scores(all_)
         elif all_ and all_[0][0] != all_[-1][0]:
@@ -154,7 +152,8 @@ class Range(msgspec.Struct, frozen=True):
         return first, min(end, first + count)
 
     def count_in(self, all_: Ranked) -> int:
-        """Returns how many members lie in a range by score or by bytes. The range must have no offset and no count."""
+        """Returns how many members lie in a range by score or by bytes."""
+        assert not self.offset and self.count < 0, "a counted range has no limit"
         if self.by == SCORE:
             first, end = self._scores(all_)
         elif all_ and all_[0][0] == all_[-1][0]:
