@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-# A decoder, such as `versions.fields`, returns a record's value at a wall-clock time, or None if it has another type.
+# A decoder, such as `reading.fields`, returns a record's value at a wall-clock time, or None if it has another type.
 type Decoder[V] = Callable[[bytes, int], V | None]
 
 
