@@ -26,19 +26,19 @@ def has_forgotten_phase(node: Node) -> bool:
     Call it after a turn, when True means a bug (core/turn_end.py).
     """
     journal = node.shared.journal
-    replica = node.replication.replica
+    owner = node.replication.replica.replies
     batches = (
         node.writes.open,
         node.reads.open,
         node.forwarding.open,
         node.steps.leases.open,
-        node.reads.quorum.repair.merged,
+        node.reads.quorum.repair.queued,
     )
     replies = (
-        replica.replies,
-        replica.synced_replies,
-        replica.late_writes,
-        replica.late_reads,
+        owner.after_log,
+        owner.after_sync,
+        owner.late_writes,
+        owner.late_reads,
         node.routing.forward_receiver.replies,
     )
     others = journal.entries, journal.first, journal.changed, node.waiters.untold, node.shared.loader.to_fetch

@@ -49,7 +49,7 @@ CORE = [
     "undo",
     "layers",
 ]
-REPLICATION = ["reads", "writes"]  # the same
+REPLICATION = ["owner", "reads", "writes"]  # the same
 ABOVE_THE_PACKAGES = {"acknowledgements", "bucket_view", "node", "topology_requests"}
 
 

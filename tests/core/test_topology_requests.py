@@ -33,6 +33,7 @@ from ringwise.core.node import Node
 from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import ScanReply, WriteReply
+from ringwise.core.replication.reads.read_repair import Repair
 from ringwise.core.topology_requests import BUCKET_WAIT_MS, FLUSHES_MAX
 
 OLD, NEW = BucketIncarnation(0, 1), BucketIncarnation(0, 2)
@@ -301,7 +302,9 @@ def test_t5_frames_of_a_dead_incarnation_are_refused_whatever_their_epoch() -> N
     link = cluster.back[first.id, second.id]
     second.receive(link, messages.Write(1, second.topology.epoch, 0, chunk))
     second.receive(link, messages.Read(2, second.topology.epoch, False, [slot_of(b"k")], rows, [b""]))
-    assert [reply for _, reply in second.replication.replica.replies] == [WriteReply(1, [], [], [(0, refusals.STALE)])]
+    assert [reply for _, reply in second.replication.replica.replies.after_log] == [
+        WriteReply(1, [], [], [(0, refusals.STALE)])
+    ]
     assert link.outbox == [messages.encode(messages.ReadReply(2, [], [], [(0, refusals.STALE)]))]
     cluster.run()
     assert not cluster.stores[1].log and not cluster.stores[1].records
@@ -350,7 +353,7 @@ def test_t5_a_repair_of_the_old_incarnation_is_void() -> None:
     cluster, heard = Cluster(), Heard()
     first = cluster.nodes[0]
     teach(cluster, first)
-    first.writes.repair(slot_of(b"k"), OLD.row_key(b"k"), b"state", 1, heard, 0)
+    first.writes.repairs.send(Repair(slot_of(b"k"), OLD.row_key(b"k"), b"state", 1, heard, 0))
     assert isinstance(error(heard, 0), Flushed)
 
 

@@ -15,8 +15,7 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import RelayReply, RelayWrite, WriteReply, encode
 from ringwise.core.replication.forwarding import Forwarding
-from ringwise.core.replication.writes.quorum import WriteQuorum
-from ringwise.core.replication.writes.relay import Relay
+from ringwise.core.replication.writes.relay import Relay, RelaySender
 
 pytestmark = pytest.mark.long
 
@@ -64,7 +63,7 @@ def local_write_is_forwarded_to_any_data_centre(patch: Patch) -> None:
 
 
 def no_hint_if_the_relay_fails(patch: Patch) -> None:
-    patch.setattr(WriteQuorum, "send_directly", lambda _self, _request: None)
+    patch.setattr(RelaySender, "send_directly", lambda _self, _request: None)
 
 
 FAULTS: list[Fault] = [

@@ -55,8 +55,8 @@ from ringwise.core.repair.range_sync import RangeSync
 from ringwise.core.replication import forwarding
 from ringwise.core.replication.forward_receiver import ForwardReceiver
 from ringwise.core.replication.forwarding import ForwardBatch, Forwarding
+from ringwise.core.replication.reads import fallback_answers
 from ringwise.core.replication.reads.batch import ReadBatch
-from ringwise.core.replication.reads.quorum import ReadQuorum
 from ringwise.core.replication.reads.read_repair import ReadRepair
 from ringwise.core.replication.replica import Replica
 from ringwise.core.replication.writes.batch import WriteBatch, WriteRequest
@@ -247,13 +247,13 @@ def merge_keeps_the_newest_only(patch: Patch) -> None:
 
 def shadowed_write_not_repeated(patch: Patch) -> None:
     """V5: the coordinator ignores greater stamps, so a SET stays hidden by one from a faster clock."""
-    count = WriteQuorum._count
+    count = WriteQuorum.count
 
     def deaf(self: WriteQuorum, batch: WriteBatch, owner: bytes, positions: Sequence[int]) -> None:
         batch.greater_stamps = {}
         count(self, batch, owner, positions)
 
-    patch.setattr(WriteQuorum, "_count", deaf)
+    patch.setattr(WriteQuorum, "count", deaf)
 
 
 def incarnation_kept_after_a_crash(patch: Patch) -> None:
@@ -395,7 +395,7 @@ def fallback_counted_at_strong(patch: Patch) -> None:
 
 def own_copy_and_hint_counted_as_two(patch: Patch) -> None:
     """R4: the hint of a coordinator counts, although its own copy has counted already."""
-    missed, available = WriteQuorum._missed, Fallbacks.available
+    missed, available = WriteQuorum.missed, Fallbacks.available
 
     def counted(self: WriteQuorum, request: WriteRequest, positions: Any = None) -> None:
         missed(self, request, positions)
@@ -403,7 +403,7 @@ def own_copy_and_hint_counted_as_two(patch: Patch) -> None:
         if positions is None and batch.local:
             batch.tally.need = max(1, batch.tally.need - 1)
 
-    patch.setattr(WriteQuorum, "_missed", counted)
+    patch.setattr(WriteQuorum, "missed", counted)
     patch.setattr(
         Fallbacks, "available", lambda self, nodes, **how: available(self, nodes, **how) or list(nodes.owners)
     )
@@ -411,7 +411,7 @@ def own_copy_and_hint_counted_as_two(patch: Patch) -> None:
 
 def absence_at_a_fallback_believed(patch: Patch) -> None:
     """R2: "not found" at a fallback node counts as an answer."""
-    patch.setattr(ReadQuorum, "_copies", lambda _self, _batch, positions, _differing: positions)
+    patch.setattr(fallback_answers, "with_copy", lambda _batch, positions, _differing: positions)
 
 
 def copy_of_a_fallback_dropped_when_sent(patch: Patch) -> None:

@@ -6,19 +6,17 @@ In sync mode `batch`, the acknowledgements wait until the log is synced (S3). Th
 from __future__ import annotations
 
 from collections import deque
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from ringwise.core import turn_end
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import refusals
-from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import ReadReply, WriteReply, encode
+from ringwise.core.replication.owner.replies import Replies
 from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.replication.replica import Replica
 from ringwise.core.replication.writes.batch import WriteBatch
 from ringwise.core.replication.writes.write import WriteCoordinator
-
-Replies: TypeAlias = list[tuple[Link, WriteReply | ReadReply]]  # to other coordinators
 
 
 class _Unsynced(NamedTuple):
@@ -39,7 +37,7 @@ class Acknowledgements:
         self._journal = shared.journal
         self._write_quorum = writes.quorum
         self._read_quorum = reads.quorum
-        self._replica = replica
+        self._replies = replica.replies
         self._synced_log = shared.synced_log
         self._unsynced: deque[_Unsynced] = deque()
         self._turn.on(turn_end.EARLIER_ACKNOWLEDGEMENTS, self._release_synced)
@@ -50,14 +48,14 @@ class Acknowledgements:
         # hot path
         assert not self._journal.entries, "stored before sent"
         quorum = self._write_quorum
-        replica = self._replica
+        owner = self._replies
         store = self._store
-        if quorum.unsynced or self._read_quorum.unsynced or replica.synced_replies:
+        if quorum.unsynced or self._read_quorum.unsynced or owner.after_sync:
             self._wait_for_disk()
         writes = quorum.unlogged
-        replies = replica.replies
+        replies = owner.after_log
         quorum.unlogged = []
-        replica.replies = []
+        owner.after_log = []
         if store.failed or store.synced < store.awaited:
             self._unsynced.append(_Unsynced(store.awaited, writes, replies))
             self._turn.next |= turn_end.EARLIER_ACKNOWLEDGEMENTS
@@ -70,10 +68,10 @@ class Acknowledgements:
         """Holds back the answers that need a sync in every sync mode, such as those about linearizable keys."""
         writes = self._write_quorum.unsynced
         reads = self._read_quorum.unsynced
-        replies = self._replica.synced_replies
+        replies = self._replies.after_sync
         self._write_quorum.unsynced = []
         self._read_quorum.unsynced = []
-        self._replica.synced_replies = []
+        self._replies.after_sync = []
         if writes or any(isinstance(reply, WriteReply) for _, reply in replies):
             self._synced_log.note()
 

@@ -163,7 +163,7 @@ def test_the_next_ballot_is_above_an_open_step_of_the_other_lane():
 
 
 @pytest.mark.parametrize(
-    "fields", [{}, {"positions": [0]}, {"refused": [(0, STALE)]}, {"hidden": [(0, RECORD)]}], ids=",".join
+    "fields", [{}, {"ordinals": [0]}, {"refused": [(0, STALE)]}, {"hidden": [(0, RECORD)]}], ids=",".join
 )
 def test_a_voter_counts_for_the_write_only_if_it_has_stored_the_changes_as_they_are(fields):
     scene = Ballots()

@@ -9,7 +9,7 @@ from tests.core.transcript import Scene
 from ringwise.core.consensus.fast_path import FastPath
 from ringwise.core.consensus.key_queue import KeyQueue
 from ringwise.core.consensus.write_barrier import WriteBarriers
-from ringwise.core.replication.reads.read_repair import ReadRepair
+from ringwise.core.replication.reads.late_values import LateValues
 
 SCRIPT = "EVAL " + quote("return redis.call('APPEND', KEYS[1], ARGV[1])") + " 1"
 MANY = " ".join(map(str, range(600)))
@@ -88,7 +88,7 @@ def test_a_fence_is_not_enough(race, monkeypatch):
     monkeypatch.setattr(FastPath, "promised_record", lambda *_: None)
     monkeypatch.setattr(KeyQueue, "must_agree", lambda _: False)
     monkeypatch.setattr(WriteBarriers, "is_needed", lambda *_: False)  # its stamp would hide some late writes
-    monkeypatch.setattr(ReadRepair, "_has_old_news", lambda *_: False)  # R3 would keep some late values from the reader
+    monkeypatch.setattr(LateValues, "_has_old_news", lambda *_: False)  # R3 would keep some late values from the reader
     assert not (has_serial_order(race, "k", 1) and has_serial_order(race, "k", 2))
 
 

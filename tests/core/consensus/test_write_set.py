@@ -182,8 +182,10 @@ def test_a_record_that_too_few_owners_have_is_confirmed_unless_the_write_has_all
     scene.play("a> MSET {k}read 1 {k}changed 1")
     changed = after_set(scene, scene.record(b"{k}changed"))
     afters = {b"k": popped(scene), b"{k}read": None, b"{k}absent": None, b"{k}changed": changed}
-    confirmed, confirm = [], scene.keys.writes.confirm
-    monkeypatch.setattr(scene.keys.writes, "confirm", lambda key, *rest: (confirmed.append(key), confirm(key, *rest)))
+    confirmed, confirm = [], scene.keys.writes.repairs.confirm
+    monkeypatch.setattr(
+        scene.keys.writes.repairs, "confirm", lambda key, *rest: (confirmed.append(key), confirm(key, *rest))
+    )
     assert finish(scene, gathered(scene, afters, differs=True).store_chosen, b"") == ["done"]
     assert confirmed == [b"k", b"{k}read"]
 

@@ -235,7 +235,7 @@ def test_a_node_that_is_no_member_has_no_fallback_node() -> None:
     (a, *_), (d,) = parts(cluster)
     chunk = encode_chunk([slot_of(b"k")], [ROW], [b""], [b"r" * 30])
     d.receive(cluster.back[a.id, d.id], messages.Write(9, d.topology.epoch, 0, chunk, b"\xff" * 6))
-    assert d.replication.replica.replies[0][1].refused == [(0, refusals.STALE)] and not held(cluster, d)
+    assert d.replication.replica.replies.after_log[0][1].refused == [(0, refusals.STALE)] and not held(cluster, d)
 
 
 def test_a_copy_that_an_open_batch_has_written_again_is_not_dropped() -> None:

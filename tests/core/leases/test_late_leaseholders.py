@@ -19,7 +19,7 @@ from ringwise.core.leases.acquirer import Lease
 from ringwise.core.leases.granter import Granter
 from ringwise.core.local.step_rows import STEPS
 from ringwise.core.peers.messages import AcquireLease
-from ringwise.core.replication.writes.quorum import WriteQuorum
+from ringwise.core.replication.writes.objections import Objections
 from ringwise.core.updates.updates import Updates
 from ringwise.server.execute.group_read import _Reader
 
@@ -67,7 +67,7 @@ PLANTED = {
     ),
     "a SET waits for no slow owner": (
         "leases/shadowed_set_at_a_granter",
-        WriteQuorum,
+        Objections,
         "_contested",
         lambda *_: (),
     ),

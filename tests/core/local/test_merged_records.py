@@ -198,7 +198,7 @@ def test_a_worker_reads_the_pages_that_a_write_needs(record, meanwhile, monkeypa
 
 @pytest.mark.parametrize(("name", "asks"), [("c", True), ("d", False)], ids=["owner", "fallback_node"])
 def test_only_an_owner_asks_for_a_collection_of_which_it_has_many_changes_alone(name, asks, monkeypatch):
-    monkeypatch.setattr("ringwise.core.replication.replica.BACKLOG_BYTES_MAX", len(DELTA) - 1)
+    monkeypatch.setattr("ringwise.core.replication.owner.large_values.BACKLOG_BYTES_MAX", len(DELTA) - 1)
     scene = Meeting(4)
     scene.give(NEW, "a")
     assert scene.write_frame(DELTA, OLD[CHECKSUM] + b"\1", name) == ACKNOWLEDGED

@@ -24,7 +24,7 @@ from ringwise.core.data.types.or_set import MEMBER
 from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.chunks import decode_chunk, encode_chunk
 from ringwise.core.peers.messages import Message, Read, ReadReply, Write, WriteReply
-from ringwise.core.replication.replica import GAP_DOTS
+from ringwise.core.replication.owner.large_values import GAP_DOTS
 
 KEYS = [b"a", b"b", b"c"]
 SLOTS = [slot_of(key) for key in KEYS]
@@ -358,7 +358,7 @@ class RecordedCatchUp:
     def __init__(self, owner: Owner, monkeypatch: pytest.MonkeyPatch) -> None:
         self.callbacks: list[Callable[[bytes | None], None]] = []
         self.peer_waits: list[bool] = []
-        monkeypatch.setattr(owner.replication.replica._catch_up, "bring", self.bring)
+        monkeypatch.setattr(owner.replication.transfer.catch_up, "bring", self.bring)
 
     def bring(
         self, _peer: bytes, _slot: int, _row_key: bytes, then: Callable[[bytes | None], None], peer_waits: bool = False

@@ -36,6 +36,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import encode
+from ringwise.core.replication.reads.read_repair import Repair
 from ringwise.core.tombstones.pace import PAGE_NAMES_MIN
 from ringwise.core.topology_requests import LostMember
 
@@ -191,7 +192,9 @@ def test_a_read_that_saw_the_value_is_waited_for() -> None:
     owners = cluster.nodes[0].topology.owners[slot_of(b"k")]
     reader = next(node for node in cluster.nodes if node.id not in owners)
     before = set_and_delete(cluster)
-    reader.writes.repair(slot_of(b"k"), ROW, before, 1, heard, 5)  # as a read that has just come to its end
+    reader.writes.repairs.send(
+        Repair(slot_of(b"k"), ROW, before, 1, heard, 5)
+    )  # as a read that has just come to its end
     reader.end_turn()
     wires = {owner: list(cluster.links[reader.id, owner].wire) for owner in owners}
     for owner in owners:

@@ -340,7 +340,7 @@ def test_a_reader_gets_no_supplement_from_before_its_question(scene: Scene) -> N
     owner = parts(scene)[0][0]
     first, second = parts(scene)[1][:2]
     for node in (first, second):
-        node.reads.quorum.repair.remote_collections.clear()  # as if they had read nothing yet
+        node.reads.quorum.repair.large.remote_collections.clear()  # as if they had read nothing yet
     assert len(scene.members(first, Level.parse(b"all"))) == COUNT + 1
     scene.update(owner, "set_add", LIMIT, b"later")
     scene.run()

@@ -18,7 +18,7 @@ from ringwise.core.data.record import encoded
 from ringwise.core.data.types.or_map import score_bytes
 from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.replication.writes.batch import WriteRequest
-from ringwise.core.replication.writes.quorum import WriteQuorum
+from ringwise.core.replication.writes.frames import WriteFrames
 from ringwise.server.commands.table import TABLE
 from ringwise.server.execute.key_step import KeyStep
 
@@ -181,13 +181,13 @@ def test_a_removal_that_finds_nothing_brings_that_to_all_owners() -> None:
 def chunks(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """The sizes of the chunks that are sent."""
     sizes: list[int] = []
-    frame = WriteQuorum._frame
+    frame = WriteFrames.encode
 
-    def measured(self: WriteQuorum, request: WriteRequest) -> bytes:
+    def measured(self: WriteFrames, request: WriteRequest) -> bytes:
         sizes.append(len(request.batch.chunk))
         return frame(self, request)
 
-    monkeypatch.setattr(WriteQuorum, "_frame", measured)
+    monkeypatch.setattr(WriteFrames, "encode", measured)
     return sizes
 
 

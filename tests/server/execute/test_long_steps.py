@@ -15,7 +15,7 @@ from ringwise.core.consensus import proposer, read_set, short_cut, step_records,
 from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.data import record
 from ringwise.core.operations import copy, hashes, lists, long_change, maps, sets, sorted_sets
-from ringwise.core.replication import large_writes
+from ringwise.core.replication.owner import indexing
 from ringwise.server.commands.collections import lists as list_commands
 
 OF_A_GROUP = proposer, read_set, write_set
@@ -212,7 +212,7 @@ def test_the_other_owners_index_a_large_copy_in_a_worker_however_long_that_takes
     client, other = cluster.client(holder), cluster.client(holder)
     cluster.until(lambda: holder.hints.ready)
     element = "x" * 1_000
-    count = client("RPUSH k" + f" {element}" * (large_writes.LARGE_BYTES // 900))
+    count = client("RPUSH k" + f" {element}" * (indexing.LARGE_BYTES // 900))
     cluster.run()
     jobs = []
     for node in others:

@@ -529,7 +529,7 @@ class ReadSet(WorkingCopies):
         """Sends the records of these large strings to W owners, and waits for that."""
         self._awaited += len(lone)
         for used_key in lone:
-            self._keys.writes.confirm(
+            self._keys.writes.repairs.confirm(
                 used_key.key, used_key.record, used_key.level, Sharing(self, used_key), 0, used_key.bucket
             )
         self.wait_for_all()

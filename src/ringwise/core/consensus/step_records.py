@@ -12,7 +12,7 @@ from ringwise.core.data.merging.lifetime import NEVER, Lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, head_of, size_of
 from ringwise.core.data.strings.large_string import LargeString
 from ringwise.core.peers.chunks import OFFERED, Row
-from ringwise.core.replication.large_writes import LARGE_BYTES
+from ringwise.core.replication.owner.indexing import LARGE_BYTES
 
 CHANGE_BYTES_MAX = 32 * 1024  # the largest change that shares a frame with others
 

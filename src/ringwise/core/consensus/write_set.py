@@ -163,7 +163,7 @@ class WriteSet:
             is_in_doubt = is_large and bool(reads.pending)
             if (not is_changed or is_large) and key.record and (is_in_doubt or keys.is_on_too_few(key)):
                 reads.expect(1)
-                keys.writes.confirm(key.key, after, key.level, key, 0, key.bucket)
+                keys.writes.repairs.confirm(key.key, after, key.level, key, 0, key.bucket)
             if is_changed and key.key == queue.key:
                 self.written = after[:CHECKSUM_BYTES]
             if reads.pending and key.row_key in reads.passed:

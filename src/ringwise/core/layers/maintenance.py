@@ -51,12 +51,12 @@ class Maintenance:
         self.surplus_copies = SurplusCopies(shared, hints, self.slot_proofs, steps.acceptor.voted_slots)
         given_up = GivenUpSlots(shared, hints, linearizable.settle)
         background: list[Background] = [
-            replication.writes.quorum,
+            replication.writes.quorum.refused_writes,
             replication.merging,
             self.surplus_copies,
             steps.keys,
             steps.settling,
-            replication.reads.quorum.repair,
+            replication.reads.quorum.repair.large,
             across_groups.participants,
             across_groups.requests,
             across_groups.lock_manager,

@@ -42,14 +42,14 @@ class Replication:
         self.granter = granter = Granter(shared, shared.started_ms, eviction)
         self.forwarding = forwarding = Forwarding(shared)
         self.slow_members = SlowMembers(shared, forwarding.order.keep_all_later_back)
-        self.replica = replica = Replica(shared, transfer.catch_up, hints, granter, eviction)
-        self.relay = Relay(shared, replica)
         self.linearizable = linearizable = LinearizableKeys(shared)
         LateHandover(shared, linearizable)
         self.reads = reads = ReadCoordinator(shared, forming, forwarding, linearizable, fallbacks, transfer.catch_up)
         linearizable.get = reads.get
         self.writes = WriteCoordinator(shared, forming, forwarding, linearizable, granter, reads, hints, fallbacks)
-        replica.on_narrow_write = self.writes.quorum.note_narrow
+        note_narrow = self.writes.quorum.shadowed.note_narrow
+        self.replica = replica = Replica(shared, transfer.catch_up, hints, granter, eviction, note_narrow)
+        self.relay = Relay(shared, replica)
         self.scans = ScanCoordinator(shared, forming, reads)
         self.merging = MergeFunctions(shared, reads, self.writes, merger)
         self.explanations = Explanations(shared, hints, fallbacks)

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import chain
+from itertools import chain, compress, count
 
 from ringwise.core.cluster.bucket_slots import group_row, slot_of_row
 from ringwise.core.data.keys import POSITION_BITS, key_of, position_of
@@ -59,6 +59,10 @@ class PendingRows:
             self._early.append(then)
         else:
             then()
+
+    def among(self, row_keys: Iterable[bytes]) -> list[int]:
+        """Returns the ordinals of the pending keys."""
+        return [*compress(count(), map(self.has, row_keys))]
 
     def has(self, row_key: bytes) -> bool:
         """Returns whether a read of this key has to wait, because a transaction on several keys may have changed it."""

@@ -21,12 +21,7 @@ NOT_BLIND = 1 << 19
 
 
 class BatchGroups(dict[int, int]):
-    """Decides which sets of owners share a *batch*: the reads or writes that a coordinator sends and counts together.
-
-    A coordinator looks up the batch for an operation by an integer code. This dictionary maps the number of a set of owners
-    to that set's *bits* of the code. Sets with the same bits share their batches. An entry is computed when it is first asked
-    for.
-    """
+    """Maps the number of a set of owners to its bits in the code of a batch. Sets with the same bits share their batches."""
 
     __slots__ = ("_doubtful", "_epoch", "_numbers", "_peers", "_topology")
 
@@ -38,10 +33,8 @@ class BatchGroups(dict[int, int]):
         self._numbers: dict[Hashable, int] = {}  # they stay, so that no open batch gets another meaning
 
     def present(self, owner_set: int) -> int:
-        """Returns the up-to-date bits for the set of owners with this number.
-
-        It first clears the dictionary if the topology has changed, or if the set of unavailable members has changed. A member
-        is unavailable if it is down, or if its send queue is full.
+        """Returns the bits of a set of owners. All are computed anew if the topology has changed, or which members are down
+        or full.
         """
         # hot path
         doubtful = self._peers.doubtful(self._topology.members)

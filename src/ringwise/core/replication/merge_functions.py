@@ -38,9 +38,7 @@ State: TypeAlias = tuple[bytes, bytes]  # the row key, and the checksum of the r
 
 
 class Merger(Protocol):
-    """Runs merge functions outside the event loop. A *merge function* is supplied by the user, and makes one value out of the
-    concurrent values (siblings) of a key.
-    """
+    """Runs merge functions outside the event loop."""
 
     @property
     def names(self) -> Sequence[str]:
@@ -48,11 +46,7 @@ class Merger(Protocol):
         ...
 
     def run(self, name: str, values: Sequence[bytes], done: Callable[[Outcome], None]) -> None:
-        """Runs the merge function `name` on the values of siblings.
-
-        Calls `done` once, with the merged value (bytes) or the reason for a failure (str). The call may come before this
-        method returns, or later.
-        """
+        """Runs the function `name` on the values of siblings, and calls `done` once, at once or later."""
         ...
 
 
@@ -66,11 +60,7 @@ class NoMerger:
 
 
 class MergeFunctions:
-    """Reads keys in buckets that have a *merge function*: a function of the user that makes one value out of a key's
-    concurrent values (siblings). It merges the siblings by that function, and writes the result back.
-
-    A *sink* is the object that receives the outcome of a read.
-    """
+    """Reads the keys of buckets with a merge function, and writes the merged values back."""
 
     def __init__(self, shared: SharedState, reads: ReadCoordinator, writes: WriteCoordinator, merger: Merger) -> None:
         self._now = shared.now
@@ -87,9 +77,7 @@ class MergeFunctions:
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether no merge function is running. Tombstone collection waits for that, because a running function still
-        leads to a write, which could bring a deleted key back (V8).
-        """
+        """Returns False while a function runs, because its write could bring a deleted key back (V8)."""
         return not self._running
 
     def get(self, key: bytes, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
@@ -97,9 +85,9 @@ class MergeFunctions:
         self._reads.get(key, level, _Read(self, key, level, sink, index, bucket), 0, bucket)
 
     def merge(self, read: _Read, record: bytes) -> None:
-        """Runs the bucket's merge function on the siblings in `record`, and answers the reader when the result is written.
+        """Merges the siblings in `record`, and answers the reader when the result is written.
 
-        The reader gets `record` as it is if there is nothing to merge, or the function has recently failed on these siblings.
+        The reader gets `record` itself if there is nothing to merge, or the function has recently failed on it.
         """
         siblings = reading.siblings(outline(record, self._now.wall_ms), self._now.wall_ms)
         name = read.bucket.merge
@@ -161,9 +149,7 @@ class MergeFunctions:
 
 @dataclass(eq=False, slots=True)
 class _Read(Sink):
-    """Receives the record of one read in a bucket whose siblings are merged by a function of the user. It hands the record to
-    `MergeFunctions.merge`, before the client gets an answer.
-    """
+    """The sink of a read whose siblings are to be merged before its client gets them."""
 
     _functions: MergeFunctions
     key: bytes
@@ -179,7 +165,6 @@ class _Read(Sink):
         self._sink.reads_at_length(self._index)
 
     def show(self, record: bytes) -> None:
-        """Answers the client's read with this record, without a further merge."""
         self._sink.found(self._index, record)
 
     def fallback_counted(self, index: int) -> None:
@@ -194,9 +179,7 @@ class _Read(Sink):
 
 @dataclass(eq=False, slots=True)
 class _MergedWrite(Sink):
-    """Receives the outcome of the write that replaces a key's siblings by their merged value. It answers all reads that have
-    waited for the merge.
-    """
+    """The sink of the write of a merged value. It answers the reads that have waited, with the siblings if the write fails."""
 
     _reads: list[_Read]
     _siblings: bytes
@@ -210,8 +193,5 @@ class _MergedWrite(Sink):
             read.show(record)
 
     def failed(self, index: int, error: Failure) -> None:
-        """Gives the readers the unmerged siblings, because the write of the merged value has failed. The next read merges
-        again.
-        """
         for read in self._reads:
             read.show(self._siblings)

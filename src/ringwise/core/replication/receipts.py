@@ -56,11 +56,7 @@ _ANY_TAG = b"g"  # for the receipts of a grouped bucket
 
 
 def may_learn_outcome(shared: SharedState, slot: int, level: Level, began_ms: float) -> bool:
-    """Returns whether this node should ask again for the unknown outcome of an update or script that it has forwarded.
-
-    Asking is worthwhile if both conditions hold: less than PATIENCE_TIMEOUTS request timeouts have passed since `began_ms`,
-    and a majority of the slot's owners may still answer.
-    """
+    """Returns whether it is worth asking again for an unknown outcome: there is time, and a majority may still answer."""
     topology = shared.topology
     replicas = topology.in_scope(topology.owner_set[slot], level.read_scope)
     has_time = shared.now.now_ms < began_ms + PATIENCE_TIMEOUTS * shared.config.request_timeout_ms
@@ -68,23 +64,14 @@ def may_learn_outcome(shared: SharedState, slot: int, level: Level, began_ms: fl
 
 
 def asks_later(shared: SharedState, slot: int, level: Level, began_ms: float, ask: Callable[[], None]) -> bool:
-    """Schedules `ask`, which asks the slot's owners again for the unknown outcome of a forwarded update or script.
-
-    Returns False, and schedules nothing, if too much time has passed since `began_ms`, or if no majority of the owners can
-    answer.
-    """
+    """Schedules `ask` if this node `may_learn_outcome`, and returns whether it has."""
     if is_worth := may_learn_outcome(shared, slot, level, began_ms):
         shared.peers.timers.after(PAUSE_TIMEOUTS * shared.config.request_timeout_ms, ask)
     return is_worth
 
 
 class Receipts:
-    """Forwards steps to their owners so that they can be repeated safely, and tracks the unfinished ones.
-
-    A *step* is one atomic operation: a read-modify-write, a `MULTI` or a script. A *receipt* is the reply of a step, stored
-    under a unique key. An owner that finds the receipt returns that reply, and does not run the step again. A step "with a
-    receipt" carries the name of that key. A *sink* is the object that receives the outcome of a step.
-    """
+    """Forwards steps so that they can be repeated safely, and tracks the unfinished ones."""
 
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
@@ -105,20 +92,16 @@ class Receipts:
         self._unfinished.pop(step, None)
 
     def has_pending(self, last_id: int) -> bool:
-        """Returns whether an unfinished step with a receipt began no later than this node's request with the id `last_id`.
+        """Returns whether an unfinished step began no later than this node's request `last_id`.
 
-        The sender of an unfinished step may repeat it, and a slow owner may still run it. Both have to find the receipt, so
-        tombstone collection must not drop the receipt yet (V8).
+        Its sender may repeat it, or a slow owner may still run it, so tombstone collection must keep its receipt (V8).
         """
         return next(iter(self._unfinished.values()), last_id + 1) <= last_id
 
     def send(self, send: Run, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> bool:
-        """Forwards a step with a receipt, and repeats the step while its outcome is unknown. Returns True if it has sent the
-        step.
+        """Forwards a step with a receipt, and returns True. The argument `send` forwards a single try.
 
-        The argument `send` is the function that forwards a single try. Nothing is sent if the step needs no receipt or can
-        have none. Nothing is sent either if the step has a receipt already, as when another node has forwarded it here and
-        its slot has moved since.
+        It sends nothing if the step needs no receipt, can have none, or has one already because it was forwarded here.
         """
         # hot path
         if type(step) is StepWithReceipt or not self._is_wanted(key, step, level, sink, bucket):
@@ -144,12 +127,8 @@ class Receipts:
         return True
 
     def _is_wanted(self, key: bytes, step: Step, level: Level, sink: Sink, bucket: Bucket) -> bool:
-        """Returns whether a step should get a receipt. It should if it needs Paxos, if its level is linearizable, or if its
-        sink asks for a receipt.
-
-        In a bucket that publishes the changes of its keys as events, every step goes to the first owner, even if another
-        owner is nearer (R13). A step on such a detour gets a receipt too, so that a failure on the way does not leave its
-        outcome unknown.
+        """Returns whether a step should get a receipt. With key events, that includes one on a detour to the first owner
+        (R13).
         """
         # hot path
         if step.decides or level.linearizable or sink.wants_receipt():
@@ -165,18 +144,14 @@ class Receipts:
         return bool(topology.distances and owners) and topology.nearest[slot][0] != owners[0]
 
     def show(self, sink: Sink, index: int, before: bytes, after: bytes) -> None:
-        """Passes a key's records from before and after an update to the sink.
-
-        If the key is linearizable, only the agreement of its owners can make its value expire. So the sink gets records in
-        which the value is still visible, even if it has expired by this node's clock (shown.py).
+        """Passes the records before and after an update to the sink. A linearizable value stays visible until the owners
+        agree that it has expired (shown.py).
         """
         (Shown(sink, self._now) if is_linearizable(after) else sink).updated(index, before, after)
 
     def _strict(self, level: Level, slot: int) -> Level | None:
-        """Returns the variant of `level` that uses no fallback nodes, so that a majority of the owners has to accept a step.
-
-        Returns None unless the level both reads and writes a majority of the same owners, such as those of one data centre.
-        It also returns None if the level is sloppy and no majority is up.
+        """Returns the variant of `level` without fallback nodes. Returns None unless it reads and writes a majority of the
+        same owners, or if it is sloppy and no majority is up.
         """
         replicas = self._topology.in_scope(self._topology.owner_set[slot], level.read_scope)
         if min(replicas.needed(level.r), replicas.needed(level.w)) < replicas.needed(MAJORITY):
@@ -192,11 +167,7 @@ class Receipts:
 
 @dataclass(eq=False, slots=True)
 class _Forwarded(Sink):
-    """Receives the outcome of each try of a forwarded step, which is a read-modify-write, a `MULTI` or a script.
-
-    The step has a *receipt*: its reply is stored under a unique key, so that a second try does not run it twice. Until the
-    last try has ended, the client's connection holds back later commands on the step's keys (B1).
-    """
+    """The sink of each try of a step with a receipt. Until the last has ended, the connection holds later commands back (B1)."""
 
     _receipts: Receipts
     _abandoned: AbandonedWrites
@@ -228,12 +199,10 @@ class _Forwarded(Sink):
             self._receipts.show(self._sink, index, *decode_records(receipt.reply))
 
     def failed(self, index: int, error: Failure) -> None:
-        """Handles a failed try. If the step's outcome is unknown, it repeats the step for a limited time. Otherwise it passes
-        the error on.
+        """Repeats the step for a while if its outcome is unknown, and otherwise passes the error on.
 
-        At a sloppy level, a step that finds no majority gets a second try, because the first try may have reached an owner
-        that was cut off from the others. If the second try finds no majority either, the step is sent without a receipt, so
-        that fallback nodes can count towards its quorum.
+        At a sloppy level, a step that finds no majority gets a second try, because its owner may have been cut off. After
+        that it is sent without a receipt, so that fallback nodes can count.
         """
         if error.code == UnknownOutcome.code:
             self._step = structs.replace(self._step, is_repeated=True)

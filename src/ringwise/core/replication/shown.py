@@ -17,9 +17,8 @@ SHOWN_MS = 50  # in which a command makes its reply from the state, perhaps on a
 
 @dataclass(eq=False, slots=True)
 class Shown(Sink):
-    """A sink that keeps the value of a linearizable key visible until the owners have agreed that it has expired.
-
-    It wraps the sink of a command on this node, whose clock may be ahead of the others.
+    """Keeps the value of a linearizable key visible until the owners agree that it has expired, although this node's clock
+    may be ahead.
     """
 
     _sink: Sink

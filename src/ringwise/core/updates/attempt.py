@@ -302,7 +302,7 @@ class Attempt(Struct, LeasedKey, eq=False):
         keys = self._means.keys
         if record and keys.is_on_too_few(self) and ((names := self.names()) is not None or after is record):
             self._writes += 1
-            keys.writes.confirm(self.key, after, self.level, self, 0, self.bucket, names)
+            keys.writes.repairs.confirm(self.key, after, self.level, self, 0, self.bucket, names)
         elif not self._writes:
             self._end(DONE)
 

@@ -15,6 +15,7 @@ from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.errors import RecordDamaged, WritesStopped
 from ringwise.core.peers.chunks import decode_chunk
+from ringwise.core.replication.reads.read_repair import Repair
 
 ROW = LIVE.row_key(KEY)
 DOTS = DotSource(b"writer", b"inc1")
@@ -43,7 +44,7 @@ class Repairs(Scene):
     def repair(self, name, record, need, names=None):
         """Returns "stored", or the error."""
         heard = Heard()
-        self.node(name).writes.repair(SLOT, ROW, record, need, heard, 0, names)
+        self.node(name).writes.repairs.send(Repair(SLOT, ROW, record, need, heard, 0, names))
         self.run()
         self.until(lambda: heard.outcomes)
         how, error = heard.outcomes[0]
@@ -96,7 +97,7 @@ def test_small_records_travel_in_frames_of_the_usual_size():
     """B3."""
     scene = Repairs(config=replace(FORGETFUL, frame_bytes_max=len(VALUE)))
     for key in (b"{k}1", b"{k}2"):
-        scene.node("a").writes.repair(SLOT, LIVE.row_key(key), VALUE, 2, Heard(), 0)
+        scene.node("a").writes.repairs.send(Repair(SLOT, LIVE.row_key(key), VALUE, 2, Heard(), 0))
     scene.run()
     assert scene.frames == [[VALUE], [VALUE]]
 
@@ -144,7 +145,7 @@ def test_a_node_that_is_no_owner_needs_no_disk(name):
 def test_nothing_is_stored_before_the_cluster_has_formed():
     """T3."""
     node, heard = Cluster(formed=False).nodes[0], Heard()
-    node.writes.repair(SLOT, ROW, VALUE, 2, heard, 0)
+    node.writes.repairs.send(Repair(SLOT, ROW, VALUE, 2, heard, 0))
     assert isinstance(heard.outcomes[0][1], WritesStopped) and not node.store.records
 
 

@@ -32,18 +32,13 @@ class Query(Step):
     """A read command of another node's client, which this owner runs on its own copy (server/execute/queries.py)."""
 
     def begin(self, key: bytes, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
-        """Reads the key at the given consistency level, and runs the command on it. The encoded reply goes to `sink.replied`,
-        together with `index`.
-        """
+        """Reads the key at this level, runs the command on it, and gives the encoded reply to `sink.replied`."""
         raise NotImplementedError
 
 
 @dataclass(eq=False, slots=True)
 class OutlineQuery(Sink):
-    """The sink of a read that an owner runs for a node which needs only the outline of a large collection.
-
-    It passes the whole record on. The forward receiver makes the outline.
-    """
+    """The sink of a read for a node that needs only the outline, which the forward receiver makes."""
 
     _sink: Sink
 
@@ -93,13 +88,7 @@ class _Asked(Sink):
 
 
 class ReadsAtOwner:
-    """Sends reads of large collections that this node lacks to an owner, as *queries*, so that no collection has to be
-    fetched.
-
-    The *outline* of a collection is its type, expiry and causal context without the members, which is enough for commands
-    such as EXISTS. A *sink* is the object that receives the outcome of a read. Several *readers*, each with its own sink, may
-    share one read of a key.
-    """
+    """Sends queries to owners, so that this node need not fetch a large collection."""
 
     def __init__(self, shared: SharedState, forwarding: Forwarding) -> None:
         self._peers = shared.peers
@@ -112,13 +101,7 @@ class ReadsAtOwner:
         self._deadlines = self._timers.watch(self.open, HEDGES * shared.config.hedge_ms, self._check)
 
     def take_over(self, batch: ReadBatch, ordinal: int) -> bool:
-        """Takes over those readers of the read at index `ordinal` in `batch` that can do without a local copy of the large
-        collection. Returns True if no reader remains with the read.
-
-        A reader that needs only the outline gets it from an owner. A reader whose command can run on an owner fails with
-        NotHere, which makes it send the command there. A reader that needs the members on this node remains. All readers
-        remain if no owner is up.
-        """
+        """Takes over the readers of a read that can do without a local copy, if an owner is up. Returns True if none remains."""
         level = batch.level
         bucket = batch.bucket
         row_key = batch.row_keys[ordinal]
@@ -144,9 +127,8 @@ class ReadsAtOwner:
     def ask(
         self, key: bytes, command: Sequence[bytes | int], level: Level, sink: Sink, index: int, bucket: Bucket
     ) -> None:
-        """Sends a read command to an owner of the key, and passes the command's reply to `sink.replied`.
-
-        If `command` is empty, it asks for the key's outline instead, and passes the outline to `sink.found`.
+        """Sends a read command to an owner, whose reply goes to `sink.replied`. Without a command, the outline goes to
+        `sink.found`.
         """
         arguments = [int(level.repair), *command]  # the name of a level with numbers does not tell that
         operation = ForwardedUpdate(key, level.name.encode(), QUERY, arguments, bucket=bucket.number)
@@ -159,10 +141,7 @@ class ReadsAtOwner:
         self.ask_or_fail(asked, None)
 
     def ask_or_fail(self, asked: _Asked, error: Failure | None) -> None:
-        """Sends a query to the next owner, or fails it if no owner or no time is left.
-
-        Call it when no answer is outstanding. `error` is the failure of the last owner, or None for the first try.
-        """
+        """Sends a query to the next owner, or fails it if no owner or no time is left. `error` is that of the last owner."""
         if error is None or error.code == UnknownOutcome.code or error.code in OWNER_TROUBLE:
             error = None
             has_time = True
@@ -183,11 +162,8 @@ class ReadsAtOwner:
         return bool(owners)
 
     def _check(self, asked: _Asked) -> float:
-        """Sends a query to one more owner if the owner that was asked last has been silent for too long. Returns the time of
-        the next check.
-
-        An owner does not count as silent while other messages arrive from it. Nor does it count as silent if it has announced
-        a long-running command in the key's slot (B6).
+        """Asks one more owner if the last one is silent, and has announced no long step in the slot (B6). Returns when to
+        check again.
         """
         now_ms = self._now.now_ms
         patience_ms = HEDGES * self._peers.hedge_ms(asked.tried)

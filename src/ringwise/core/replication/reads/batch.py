@@ -20,9 +20,11 @@ About: TypeAlias = Callable[[], Names]
 
 
 class AnswerCounter(Protocol):
-    """Receives the owners' answers to a read batch. `ReadQuorum` in quorum.py implements it."""
+    """The sender of a read batch: `ReadQuorum` in quorum.py."""
 
     def receive(self, request: ReadRequest, link: Link, message: ReadReply) -> None: ...
+    def receive_records(self, request: ReadRequest, link: Link, message: ReadReply) -> None: ...
+    def count(self, batch: ReadBatch, ordinals: Sequence[int], peer: NodeId) -> None: ...
     def ask_more(self, batch: ReadBatch) -> None: ...
 
 
@@ -42,11 +44,9 @@ class ReadRequest(BatchRequest["ReadBatch"]):
 
 
 class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
-    """The reads with the same bucket and consistency level that begin in one iteration of the event loop. They are sent and
-    counted together.
+    """Reads that are sent and counted together. `records` has this node's own record for each, or b"".
 
-    A read is identified by its *ordinal*, its index in the batch's lists. Several *readers*, such as clients' commands, may
-    share one read. `records` has this node's own record for each read, or b"" if it has none.
+    Several *readers*, such as the commands of different clients, may share one read (B5).
     """
 
     owned: bool  # whether this node is one of the serving owners, so that its own records count
@@ -63,7 +63,7 @@ class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
     without_copy: dict[int, list[NodeId]] | None = None
     asked: list[tuple[NodeId, Sequence[int]]] = field(default_factory=list)  # the nodes asked so far, with ordinals
     hedges: int = 0  # how often a further owner was asked because answers were slow
-    # Positions whose readers take the record of a linearizable key as it is (V10).
+    # The *raw* reads, such as those of updates: their readers take the record of a linearizable key as it is (V10).
     raw: set[int] = field(default_factory=set)
     differing: dict[int, list[bytes]] = field(default_factory=dict)  # records of others, by ordinal
     # The stubs and excerpts for which this node fetches a collection, by ordinal and peer.
@@ -76,24 +76,27 @@ class ReadBatch(QuorumBatch[ReadRequest], kw_only=True):
 
     @property
     def repair(self) -> bool:
-        """Returns whether the consistency level makes a read wait for its read repair: the reader gets its answer only after
-        enough owners have stored the merged record (R3).
-        """
+        """Returns whether the level makes a reader wait until enough owners have stored the merged record (R3)."""
         return self.level is not None and self.level.repair
 
     def lacking_copy(self, ordinal: int) -> Sequence[NodeId]:
-        """Returns the fallback nodes that have answered the read at this ordinal, and have no copy of its key."""
+        """Returns the fallback nodes that have answered this read without a copy of its key."""
         return self.without_copy.get(ordinal, ()) if self.without_copy else ()
+
+    def copies_read(self, ordinal: int) -> int:
+        """Returns how many nodes have counted for a read, without the fallback nodes that have no copy (R2)."""
+        count = self.tally.acknowledged(ordinal)
+        if self.without_copy:
+            count -= len(self.tally.answered(ordinal).intersection(self.lacking_copy(ordinal)))
+        return count
 
     def join(
         self, row_key: bytes, local_record: bytes, about: About | None, sink: Sink, index: int, raw: bool = False
     ) -> bool:
-        """Adds a reader to this batch's earlier read of the same key, so that both share one read (B5). Returns whether it
-        has done so.
+        """Adds a reader to this batch's earlier read of the same key, and returns whether it could.
 
-        Returns False if there is no such read, or if this node's record has changed since that read began. It also returns
-        False if the two readers cannot use the same answer. That is so if they differ in `raw`, or if this node is no owner
-        and only one of them needs all members of a collection.
+        It cannot if this node's record has changed since, if the readers differ in `raw`, or if this node is no owner and
+        only one of them needs all members of a collection.
         """
         for ordinal in range(self._indexed_rows, len(self.row_keys)):
             self._ordinals[self.row_keys[ordinal]] = ordinal

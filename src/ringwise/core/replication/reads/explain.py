@@ -58,10 +58,7 @@ Done = Callable[[Explanation | Failure], None]
 
 
 class Explanations:
-    """Collects each node's copy of a key, for RW.EXPLAIN. It works on any node.
-
-    Its jobs write nothing back, so tombstone collection need not wait for them (V8).
-    """
+    """Collects each node's copy of a key. Its jobs write nothing, so tombstone collection need not wait for them (V8)."""
 
     def __init__(self, shared: SharedState, hints: HintedHandoff, fallbacks: Fallbacks) -> None:
         self._shared = shared
@@ -75,10 +72,7 @@ class Explanations:
         self._fallbacks = fallbacks
 
     def explain(self, key: bytes, done: Done, bucket: Bucket | None = None) -> None:
-        """Asks the owners and the possible fallback nodes for their copies of a key.
-
-        Calls `done` once, with the copies, or with a Failure if this node is in no cluster.
-        """
+        """Calls `done` with the copies of the owners and of the possible fallback nodes, or with a Failure outside a cluster."""
         if not self._topology.epoch:
             done(NotReady("this node is in no cluster yet"))
             return
@@ -99,7 +93,6 @@ class Explanations:
         return Explanation(key, slot, of_owners, fallbacks, without_copy)
 
     def _ask(self, job: Job, nodes: list[NodeId], slot: int, row_key: bytes) -> dict[NodeId, Question[ReadReply]]:
-        """Asks those of the nodes that are up for their copies of a key. Returns the pending question to each node."""
         message = Read(self._peers.next_id(), self._topology.epoch, False, [slot], [row_key], [b""])
         questions: dict[NodeId, Question[ReadReply]] = {}
         for node in filter(self._peers.is_up, nodes):
@@ -132,10 +125,6 @@ class Explanations:
 
 
 def _copy_in(question: Question[ReadReply]) -> Copy:
-    """Returns a node's copy of a key, as RW.EXPLAIN shows it, from the node's reply to the read request `question`.
-
-    If the request has ended without a reply, the returned copy has the state DOWN.
-    """
     if (reply := question.reply) is None:
         return Copy(question.peer, DOWN, b"")
     record = reply.differing[0][1] if reply.differing else b""

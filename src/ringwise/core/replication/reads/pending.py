@@ -45,20 +45,14 @@ class _TriesAgain(FanOut):
 
 
 def waits_for_transactions(level: Level, replicas: Replicas) -> bool:
-    """Returns whether a read at this consistency level has to wait for unfinished transactions on its key. It has to if it
-    reads a majority of all the key's owners, in all data centres.
-
-    `replicas` has the owners whose answers count at this level.
+    """Returns whether a read at this level waits for transactions: it does if it reads a majority of the owners in all data
+    centres.
     """
     return not replicas.distant and replicas.needed(level.r) >= replicas.needed(MAJORITY)
 
 
 class PendingReads:
-    """Makes a majority read wait for a transaction that has pending changes on its key, and then begins the read again.
-
-    Changes are *pending* if the owners have them, but do not know yet whether the transaction commits. Several *readers*,
-    such as clients' commands, may share one read. The constructor's argument `get` is `ReadCoordinator.get`.
-    """
+    """Makes reads wait for transactions. `get` is `ReadCoordinator.get`."""
 
     def __init__(self, shared: SharedState, steps: ByConsensus, get: Callable[..., None]) -> None:
         self._shared = shared
@@ -69,12 +63,9 @@ class PendingReads:
         self._cut_off: tuple[object, bool] = (None, False)
 
     def delays(self, batch: ReadBatch, key: bytes, sink: Sink, index: int, about: About | None) -> bool:
-        """Makes a reader wait for the transaction on its key, and then read again. Returns False, and does nothing, if the
-        reader need not wait.
+        """Makes a reader wait for the transaction on its key, and then read again. Returns False if it need not wait.
 
-        A reader need not wait if its read asks no majority, or if it has waited before. Nor need it wait in a *grouped*
-        bucket, where all keys share one lease. Clients' reads run under that lease there, and so come after the transaction
-        anyway.
+        In a grouped bucket it never has to, because the reads of clients run under the bucket's lease there.
         """
         level = batch.level
         bucket = batch.bucket
@@ -109,10 +100,7 @@ class PendingReads:
         return True
 
     def take_over(self, batch: ReadBatch, ordinal: int) -> None:
-        """Handles an owner's report of pending changes on the key of the read at index `ordinal` in `batch`.
-
-        It detaches from that read the readers that have to wait. They read again when the transaction has ended.
-        """
+        """Detaches the readers that have to wait from a read of whose key an owner has reported pending changes."""
         if ordinal in batch.raw or not batch.tally.is_open(ordinal):
             return
         first = batch.sinks[ordinal]
@@ -128,10 +116,8 @@ class PendingReads:
         return replicas.is_majority({*filter(self._shared.peers.is_up, replicas.writers)})
 
     def _is_cut_off(self, bucket: Bucket) -> bool:
-        """Returns whether the bucket has any slot in which fewer than a majority of the owners are up.
-
-        The decision to commit a transaction is stored in one slot, and cannot be learned without a majority there. A reader
-        does not know which slot that is, so all slots are checked.
+        """Returns whether any slot of the bucket lacks a majority. A reader cannot know which one has the transaction's
+        decision.
         """
         topology = self._shared.topology
         slots = bucket.slots

@@ -32,6 +32,7 @@ from ringwise.core.replication.reads.at_owner import ReadsAtOwner
 from ringwise.core.replication.reads.batch import About, ReadBatch
 from ringwise.core.replication.reads.pending import PendingReads
 from ringwise.core.replication.reads.quorum import ReadQuorum
+from ringwise.core.replication.reads.read_repair import ReadRepair
 from ringwise.core.replication.routes import ByConsensus
 from ringwise.core.sink import OWN_COPY, Sink
 from ringwise.core.transfer.catch_up import CatchUp
@@ -44,12 +45,7 @@ class Get(Protocol):
 
 
 class ReadCoordinator:
-    """Coordinates reads: it asks R owners of a key, and merges their records. If this node is an owner, its own record counts
-    as one answer.
-
-    Reads are collected in *batches*, which are *open* until they are sent at the end of the event loop's iteration. A *sink*
-    is the object that receives the outcome of a read.
-    """
+    """Collects reads into batches. If this node is an owner, its own record counts as one answer."""
 
     def __init__(
         self,
@@ -75,10 +71,9 @@ class ReadCoordinator:
         self._fallbacks = fallbacks
         self.at_owner = ReadsAtOwner(shared, forwarding)
         self.pending = PendingReads(shared, linearizable, self.get)
-        self.quorum = ReadQuorum(
-            shared, linearizable, fallbacks, catch_up, self.at_owner, self._read_again, self.pending
-        )
-        self._remote_collections = self.quorum.repair.remote_collections
+        repair = ReadRepair(shared, linearizable, catch_up, self._read_again)
+        self.quorum = ReadQuorum(shared, fallbacks, catch_up, self.at_owner, repair, self.pending)
+        self._remote_collections = repair.large.remote_collections
         self._home = shared.buckets.home
         self._owner_set = self._topology.owner_set
         self.groups = BatchGroups(self._topology, self._peers)
@@ -97,12 +92,10 @@ class ReadCoordinator:
         ordered: bool = True,
         raw: bool = False,
     ) -> None:
-        """Begins a read of one key, in the default bucket if none is given. The sink gets the merged record of R owners.
+        """Begins a read, in the default bucket if none is given. The sink gets the merged record of R owners.
 
-        `about()` returns the members of a collection that the caller needs. The record of a large collection is then complete
-        only for those members. If `ordered` is true, the read waits for the earlier writes of the key that this node has
-        forwarded (B1). If `raw` is true, the sink gets the record of a linearizable key as the owners have it, without
-        consensus (V10).
+        A large collection is complete only for the members that `about()` returns. An `ordered` read waits for the earlier
+        writes of the key that this node has forwarded (B1). A `raw` one gets a linearizable record without consensus (V10).
         """
         # hot path
         bucket = bucket or self._home
@@ -181,10 +174,7 @@ class ReadCoordinator:
         batch.indexes.append(index)
 
     def _open_batch(self, owner_set: int, level: Level, bucket: Bucket) -> ReadBatch:
-        """Opens and returns the batch for reads from a set of owners at this level.
-
-        Raises a Failure if too few nodes are up, or if this node cannot coordinate such reads now.
-        """
+        """Opens the batch for a set of owners. Raises a Failure if too few nodes are up, or this node cannot coordinate now."""
         topology = self._topology
         me = self._peers.me
         topology.check_member(me)
@@ -211,11 +201,8 @@ class ReadCoordinator:
         return self.open.setdefault(code, batch)
 
     def _with_coordinator(self, batch: ReadBatch, slot: int, level: Level, bucket: Bucket) -> ReadBatch:
-        """Returns the batch to use for a read of this slot, so that the read sees a write which this node has just forwarded
-        to an owner.
-
-        The returned batch asks the owner that has coordinated the write, because the other owners may still lack the write
-        (R13). Returns `batch` itself if there is no such recent write.
+        """Returns a batch that asks the owner to which this node has just forwarded a write of the slot (R13), or else
+        `batch`.
         """
         owner_set = self._owner_set[slot]
         owner = self._forwarding.recent_coordinator(slot, batch.need)
@@ -243,10 +230,7 @@ class ReadCoordinator:
                 self.quorum.send(batch)
 
     def fetch_lost(self) -> None:
-        """Begins to read from the other owners the records that this node has found damaged on its own disk (S4).
-
-        Each read asks enough owners that every acknowledged write is on at least one of them.
-        """
+        """Reads the records that are damaged here from so many other owners that one has each acknowledged write (S4)."""
         lost = self._loader.to_fetch
         self._loader.to_fetch = []
         for record in lost:
@@ -270,11 +254,7 @@ class ReadCoordinator:
             self.quorum.send(batch)
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """Restarts the unfinished reads that a new topology affects (T5). A restart is safe, because a read changes nothing.
-
-        All reads are affected if slots have changed owners. Otherwise only the reads in buckets that were emptied or dropped
-        are affected. A read that is to restore a damaged record of this node fails instead of restarting.
-        """
+        """Restarts the reads in ended buckets, or all reads if slots have moved (T5). That of a damaged record fails instead."""
         sent = self.quorum.sent
         opened = self.open
         begun = [batch for batch in (*sent.values(), *opened.values()) if self._is_concerned(batch, change)]

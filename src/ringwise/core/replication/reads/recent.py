@@ -36,9 +36,8 @@ COPY_BYTES_MAX = 64 * 1024  # so they take 16 MiB at most
 
 @dataclass(eq=False, slots=True)
 class _Copy:
-    """The cached result of a read, on a node that forwards the key's writes.
-
-    It is made when the read begins, so that a write meanwhile can discard it.
+    """The result of a read, on a node that forwards the key's writes. It is made when the read begins, so that a write can
+    discard it.
     """
 
     level: Level
@@ -52,11 +51,7 @@ class _Copy:
 
 
 class RecentReads:
-    """Caches the reads of one bucket for `cache_ms`, so that a hot key is read without asking the other owners.
-
-    If this node coordinates the writes of a key, the cache only remembers that this node's own record is up to date. If this
-    node forwards the writes to another node, the cache keeps a copy of the record.
-    """
+    """The read cache of one bucket."""
 
     def __init__(
         self, reads: ReadCoordinator, store: Store, topology: Topology, me: NodeId, now: TurnClock, bucket: Bucket
@@ -72,11 +67,7 @@ class RecentReads:
         self._copies: OrderedDict[bytes, _Copy] = OrderedDict()
 
     def get(self, key: bytes, level: Level, sink: Sink, index: int, about: About | None = None) -> None:
-        """Reads a key, and passes its record to `sink`. The record comes from the cache if possible.
-
-        Otherwise `ReadCoordinator.get` reads the key, and the result may be cached. The levels `strong`, `all` and
-        `linearizable` bypass the cache.
-        """
+        """Gives the sink the key's record from the cache, or else reads the key and may cache the result."""
         bucket = self._bucket
         if level.repair or level.linearizable:
             self._reads.get(key, level, sink, index, bucket, about)
@@ -99,10 +90,7 @@ class RecentReads:
         self._reads.get(key, level, sink, index, bucket, about)
 
     def forget(self, key: bytes) -> None:
-        """Drops the cached copy of a key, because a client of this node is writing the key.
-
-        Later reads then miss the cache, and so are ordered after that write (B1).
-        """
+        """Drops the copy of a key that a client of this node is writing, so that later reads come after that write (B1)."""
         self._copies.pop(key, None)
 
     def _copy(self, key: bytes, level: Level) -> _Copy:
@@ -118,10 +106,8 @@ class RecentReads:
         return copy
 
     def _note(self, key: bytes, began_ms: float, record: bytes) -> None:
-        """Allows this node to answer reads of the key alone until `cache_ms` after `began_ms`.
-
-        `record` is the result of a quorum read that began at `began_ms`. Nothing is allowed if this node's own record differs
-        from `record`, or if the key is linearizable.
+        """Lets this node answer alone until `cache_ms` after `began_ms`, if it has the `record` that a quorum read has found
+        since.
         """
         local_record = self._record(key)
         if (

@@ -16,7 +16,7 @@ from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import code_of
 from ringwise.core.cluster.document import NODE_ID_BYTES
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.consistency import EVERYWHERE, MAJORITY
+from ringwise.core.consistency import MAJORITY
 from ringwise.core.data.collections import collection_sync
 from ringwise.core.data.collections.collection_sync import RECORD_BYTES_MAX, goes_as_stub
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
@@ -40,7 +40,7 @@ _NO_CODE = -(2**63)
 
 
 class IssuedWrite(NamedTuple):
-    """A write as its coordinator made it, which is kept in case it has to be written again above a greater stamp (V5)."""
+    """A write as its coordinator made it, kept in case it has to be written again above a greater stamp (V5)."""
 
     record: bytes
     blind: bool  # It is a plain SET, which replaces all versions that its coordinator had.
@@ -48,10 +48,14 @@ class IssuedWrite(NamedTuple):
 
 
 class AnswerCounter(Protocol):
-    """Receives the owners' answers to a write batch. `WriteQuorum` in quorum.py implements it."""
+    """The sender of a write batch: `WriteQuorum` in quorum.py."""
 
+    def ask(self, request: WriteRequest) -> bool: ...
     def acknowledged(self, request: WriteRequest, reply: WriteReply) -> None: ...
-    def refused(self, request: WriteRequest, link: Link, message: WriteReply) -> None: ...
+    def refused(self, request: WriteRequest, link: Link, reply: WriteReply) -> None: ...
+    def count(self, batch: WriteBatch, owner: NodeId, ordinals: Sequence[int]) -> None: ...
+    def missed(self, request: WriteRequest, ordinals: Sequence[int] | None) -> None: ...
+    def fail_hopeless(self, batch: WriteBatch) -> None: ...
     def lost(self, request: WriteRequest) -> None: ...
 
 
@@ -73,6 +77,14 @@ class WriteRequest(BatchRequest["WriteBatch"]):
             else:
                 self.batch.counter.acknowledged(self, message)
 
+    def note_meetings(self, reply: WriteReply) -> None:
+        """Notes the SETs that these writes hide at the peer (R11), and the transactions that they have met there (R21)."""
+        batch = self.batch
+        for at, record in reply.hidden:
+            batch.sinks[self.ordinals[at]].hides(record, batch.records[self.ordinals[at]])
+        if not batch.sloppy:
+            batch.behind_pending = batch.behind_pending.union(self.in_batch(reply.pending))
+
     def lost(self, peer: NodeId) -> None:
         self.batch.counter.lost(self)
 
@@ -80,13 +92,7 @@ class WriteRequest(BatchRequest["WriteBatch"]):
 
 
 class WriteBatch(QuorumBatch[WriteRequest]):
-    """Writes with the same bucket and consistency level, which are logged, sent and counted together.
-
-    They all begin in one iteration of the event loop. Each write has a *row* in `rows`, which holds its key and its new
-    record. The index of that row is the write's *ordinal*. A *row key* is a key with its bucket's prefix. A *dot* is the id
-    of a version: an actor, which is one of its writer's ids, and a counter. The actors that this node has used since its last
-    start begin with `actor_prefix`.
-    """
+    """Writes that are logged, sent and counted together. Each has a row in `rows`, with its key and its new record."""
 
     blind: bool  # plain SETs, which are written again if an owner knows a greater stamp (V5)
     sloppy: bool = False
@@ -106,12 +112,10 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     apart: int = _NO_CODE  # the code of the batch that `open_apart` has made of it
     lacks_owner: bool = False  # An owner whose answer would count seems to be down, or has missed a write.
     sent_again: frozenset[int] = frozenset()  # ordinals that were copied into batches for new owners (T4)
-    greater_stamps: dict[int, int] = field(
-        default_factory=dict
-    )  # by ordinal: a stamp at an owner that hides the SET (V5)
+    greater_stamps: dict[int, int] = field(default_factory=dict)  # by ordinal: the stamp that hides a SET (V5)
     # The hidden SETs that an update may have read: the ordinal, and whether a majority may have had the greater stamp first.
     contested: tuple[tuple[int, bool], ...] = ()
-    # An *objection* is an acknowledgement that reports a greater stamp. These do not count yet; each has the hidden ordinals.
+    # The objections that do not count yet, each with the ordinals of the hidden SETs (objections.py).
     objections: tuple[tuple[WriteRequest, WriteReply, list[int]], ...] = ()
     behind_pending: frozenset[int] = frozenset()  # These SETs have met the changes of a transaction (R21).
     # Set when the batch is sent:
@@ -124,10 +128,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
 
     @property
     def below_majority(self) -> bool:
-        """Returns whether W is less than a majority of the owners.
-
-        If so, a write may succeed without reaching any owner that has an earlier write with a greater timestamp (V5).
-        """
+        """Returns whether W is less than a majority, so that a write may miss every owner that has a greater stamp (V5)."""
         return 2 * self.need <= len(self.replicas.owners)
 
     @property
@@ -139,10 +140,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
 
     @property
     def prefix(self) -> bytes:
-        """Returns the prefix that all row keys of the batch share, or b"" if the batch has no rows.
-
-        The prefix identifies the bucket, and changes with each flush of the bucket (T5).
-        """
+        """Returns the incarnation of the bucket, with which all row keys begin, or b"" if the batch has no rows."""
         return self.rows[0][1][:BUCKET_BYTES] if self.rows else b""
 
     def note_lack(self, owner: NodeId) -> None:
@@ -150,13 +148,19 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         self.is_healthy = False
         self.lacks_owner |= owner not in self.replicas.distant
 
-    def may_follow_greater_stamp(self, ordinal: int) -> bool:
-        """Returns whether the SET at this ordinal may have begun after a majority of the owners had stored a version with a
-        greater timestamp (V5).
+    def count_stored(self) -> None:
+        """Counts the owner `stored_at`, which has acknowledged all rows with its vote (R12)."""
+        self.tally.add(self.stored_at, self.tally.ordinals)
+        self.are_others_spare = self.is_synced and self.is_healthy and self.need == 2
 
-        That is ruled out once half of the owners have acknowledged the SET without reporting a greater timestamp. This node
-        counts among those owners even before it has logged the SET. Call this method before counting an acknowledgement that
-        reports a greater timestamp.
+    def has_stub(self, ordinals: Sequence[int]) -> bool:
+        return self.has_collections and any(collection_sync.is_stub(self.sent[1][i]) for i in ordinals)
+
+    def may_follow_greater_stamp(self, ordinal: int) -> bool:
+        """Returns whether this SET may have begun after a majority had stored a version with a greater stamp (V5).
+
+        That is ruled out once half of the owners have acknowledged it without an objection. This node counts among them even
+        before it has logged the SET. Call it before counting an objection.
         """
         replicas = self.sets[ordinal]
         without = self.tally.answered(ordinal)
@@ -165,11 +169,8 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         return 2 * replicas.votes(without, False) < len(replicas.owners)
 
     def close(self) -> None:
-        """Splits the rows into one sequence for each field (slots, row keys, records and so on), ready for logging and
-        sending.
-
-        No row may be added afterwards.
-        """
+        """Splits the rows into columns, for the log and the frames. No row may be added afterwards."""
+        assert self.state is OPEN, "a batch is closed before it is sent"
         self.slots, self.row_keys, bases, self.records, self.sinks, self.indexes = zip(*self.rows, strict=True)
         sent = self.records
         if self.has_collections and not self.in_pages:
@@ -188,10 +189,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         return dict(ordinals)
 
     def find_write(self, row_key: bytes, dot: Dot, actor_prefix: bytes) -> IssuedWrite | None:
-        """Returns the write that has created the version `dot` of this key.
-
-        Returns None if this batch has no such write, or if the write's client has its answer already.
-        """
+        """Returns the write that has made the version `dot` of this key, unless its client has its answer already."""
         for ordinal in range(self._indexed_rows, len(self.rows)):
             for write_id, write in self.writes_at(ordinal, actor_prefix):
                 self._writes[write_id] = ordinal, write
@@ -202,21 +200,16 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         return write if self.state is OPEN or self.tally.is_open(ordinal) else None
 
     def writes_at(self, ordinal: int, actor_prefix: bytes) -> Iterator[tuple[WriteId, IssuedWrite]]:
-        """Yields at most one pair for the write at this ordinal: its (row key, dot), and the write as an `IssuedWrite`.
-
-        Yields nothing if the batch is a repair, or if the write has stored no value, as a deletion does.
-        """
+        """Yields the write at this ordinal with its id, unless it is a repair or has stored no value."""
         _, row_key, _, record, sink, index = self.rows[ordinal]
         if not self.is_repair and (dot := dot_of(record, actor_prefix)) is not None:
             yield (row_key, dot), IssuedWrite(record, self.blind, partial(sink.is_abandoned, index))
 
 
 def dot_of(record: bytes, actor_prefix: bytes) -> Dot | None:
-    """Returns the id, as (actor, counter), of the last version that this node has written in a record.
+    """Returns the dot of the last version that this node has written in a record, or None if that is no value.
 
-    Returns None if the record has no version of this node, or if the last one is no value, as after a deletion. An *actor* is
-    a name under which a node writes, and begins with that node's id. The actors that this node has used since its last start
-    begin with `actor_prefix`. Their versions count as later than those of its other actors (V2).
+    The actors that begin with `actor_prefix` are those since the node's last start, so their versions count as later (V2).
     """
     own = [
         each
@@ -228,12 +221,7 @@ def dot_of(record: bytes, actor_prefix: bytes) -> Dot | None:
 
 
 class WriteBatches:
-    """Collects writes into batches, and keeps each batch from its first write to its last answer.
-
-    A batch is *open*, and takes writes, until the present iteration of the event loop ends. A write's *ordinal* is its index
-    in its batch. A *dot* is the id of a version: an *actor*, which is one of the names under which a node writes, and a
-    counter.
-    """
+    """Collects writes into batches, and keeps each batch from its first write to its last answer."""
 
     def __init__(self, shared: SharedState) -> None:
         self._peers = shared.peers
@@ -247,19 +235,17 @@ class WriteBatches:
         self.proposed = shared.proposals  # V2: records that were proposed by Paxos, and whose dots are used up
 
     def avoid_proposed(self, row_key: bytes) -> None:
-        """Makes the next write of the key use a new actor, if this node has proposed a record for the key by Paxos.
+        """Makes the next write of the key use a new actor, if this node has proposed a record for it.
 
-        Call it before a write that does not replace the proposed record. The dots of that record are not in the store, so a
-        write under the old actor would issue the same dots again (V2).
+        Call it before a write that does not replace that record. The store lacks its dots, so they would be issued again
+        (V2).
         """
         if row_key in self.proposed:
             self._dots.retire(self.proposed[row_key][1])
 
     def open_apart(self, like: WriteBatch, stored_at: NodeId) -> WriteBatch:
-        """Returns a separate open batch for changes that the owner `stored_at` has stored already.
-
-        The batch has the same owners and consistency level as the batch `like`. It is not sent to `stored_at`, and that owner
-        counts as having acknowledged it (R12).
+        """Returns an open batch with the owners and level of `like`, for changes that the owner `stored_at` has stored
+        already (R12).
         """
         batch = self.open.get(like.apart)
         if batch is None or batch.stored_at != stored_at:
@@ -274,10 +260,8 @@ class WriteBatches:
     def add(
         self, batch: WriteBatch, slot: int, row_key: bytes, local_record: bytes, record: bytes, sink: Sink, index: int
     ) -> bytes:
-        """Adds the write of `record` to an open batch, and returns the key's new record on this node.
-
-        If this node keeps a copy of the batch's keys, the new record also replaces `local_record` in the memtable. If the
-        call raises PageUnreadable, it has changed nothing.
+        """Adds a write to an open batch, and returns the key's new record. If the batch is local, that replaces
+        `local_record` in the memtable. If it raises PageUnreadable, nothing has changed.
         """
         base = local_record[CHECKSUM]
         state = record
@@ -302,15 +286,12 @@ class WriteBatches:
         return state
 
     def send_again(self, batch: WriteBatch, ordinals: Sequence[int]) -> None:
-        """Copies the writes at these ordinals into open batches for the present owners of their slots (T4).
-
-        The writes keep their records and dots.
-        """
+        """Copies these writes, with their dots, into open batches for the present owners of their slots (T4)."""
         batch.sent_again = batch.sent_again.union(ordinals)
-        for row in [batch.rows[ordinal] for ordinal in ordinals]:
-            again = self.open_internal(row[0], row[1], batch.need, batch.blind, batch, batch.in_pages, batch.is_repair)
+        for ordinal in ordinals:
+            again = self.open_again(batch, ordinal, batch.blind, batch.is_repair)
             again.has_collections |= batch.has_collections
-            again.rows.append(row)
+            again.rows.append(batch.rows[ordinal])
 
     def regroup(self) -> None:
         """Moves all writes of the open batches into new batches, because the owners of slots have changed."""
@@ -319,64 +300,30 @@ class WriteBatches:
         for batch in batches:
             self.send_again(batch, range(len(batch.rows)))
 
-    def open_internal(
-        self,
-        slot: int,
-        row_key: bytes,
-        need: int,
-        blind: bool,
-        first: WriteBatch | None = None,
-        in_pages: bool = False,
-        is_repair: bool | None = None,
-        scope: int = EVERYWHERE,
-        is_stored: bool = False,
-        sloppy: bool = False,
-        synced: bool = False,
-    ) -> WriteBatch:
-        """Returns the open batch for a repair or a repeated write with these settings, and creates the batch if there is
-        none.
-
-        `need` is the number of acknowledgements to wait for, and `scope` says in which data centres they count. `blind` says
-        that the writes are SETs without a causal context. `in_pages` makes the owners fetch what they lack of large records.
-        `is_stored` makes this node store the records even if it does not serve the slot. `synced` makes an owner sync its log
-        before it acknowledges.
-
-        For a repeated write, `first` is the batch in which the write was sent before (T4, V5). The settings of `first` then
-        override `scope`, `is_stored`, `sloppy` and `synced`.
-        """
-        is_repair = not blind if is_repair is None else is_repair
-        number = self._topology.owner_set[slot]
-        scope = scope if first is None else first.replicas.scope
-        replicas = self._topology.in_scope(number, scope)
-        local = is_stored or self._peers.me in replicas.serving
-        if first is not None:
-            local = first.local
-            sloppy = first.sloppy
-            synced = first.is_synced
-            if not first.below_majority:  # N may have grown since
-                need = replicas.needed(MAJORITY) if replicas.parts else max(need, replicas.needed(MAJORITY))
-        code = (
-            code_of(row_key)
-            | number << GROUP_SHIFT
-            | INTERNAL
-            | blind << 18
-            | local << 17
-            | sloppy << 16
-            | in_pages << 15
-        )
-        code |= is_repair << 14 | scope << 12 | synced << 11 | need
-        batch = self.open.get(code)
-        if batch is None:
-            batch = self.open[code] = WriteBatch(replicas, need, blind, sloppy, local, is_repair, in_pages)
-            self._turn.asked |= turn_end.BATCHES
-            batch.is_synced = synced
-        batch.is_again |= first is not None
+    def open_again(self, first: WriteBatch, ordinal: int, blind: bool, is_repair: bool) -> WriteBatch:
+        """Returns the open batch in which a write of the batch `first` is sent again, to the present owners (T4, V5)."""
+        slot, row_key = first.rows[ordinal][:2]
+        scope = first.replicas.scope
+        replicas = self._topology.in_scope(self._topology.owner_set[slot], scope)
+        need = first.need
+        if not first.below_majority:  # N may have grown since.
+            need = replicas.needed(MAJORITY) if replicas.parts else max(need, replicas.needed(MAJORITY))
+        new = WriteBatch(replicas, need, blind, first.sloppy, first.local, is_repair, first.in_pages)
+        new.is_synced = first.is_synced
+        batch = self.open_like(new, slot, row_key, scope)
+        batch.is_again = True
         return batch
 
+    def open_like(self, new: WriteBatch, slot: int, row_key: bytes, scope: int) -> WriteBatch:
+        """Returns the open batch for repairs or repeated writes that has the settings of `new`, or else opens `new`."""
+        code = code_of(row_key) | self._topology.owner_set[slot] << GROUP_SHIFT | INTERNAL
+        code |= new.blind << 18 | new.local << 17 | new.sloppy << 16 | new.in_pages << 15
+        code |= new.is_repair << 14 | scope << 12 | new.is_synced << 11 | new.need
+        self._turn.asked |= turn_end.BATCHES
+        return self.open.setdefault(code, new)
+
     def close(self) -> list[WriteBatch]:
-        """Closes all open batches, and returns those that have writes. A batch that is too large for one network message is
-        split (B3).
-        """
+        """Closes the open batches, and returns those that have writes, split so that each fits into a frame (B3)."""
         parts: list[WriteBatch] = []
         for batch in self.open.values():
             if batch.rows:
@@ -387,10 +334,7 @@ class WriteBatches:
         return parts
 
     def _parts(self, batch: WriteBatch) -> list[WriteBatch]:
-        """Splits a batch into closed batches that each fit into one network message, and returns them.
-
-        A part is larger only if it has a single oversized record, or writes that must travel together.
-        """
+        """Splits a batch by the size of a frame. Only a single record, or writes that must travel together, may exceed it."""
         size_max = self._config.frame_bytes_max
         sizes = map(len, batch.sent[1])
         parts: list[WriteBatch] = []
@@ -411,10 +355,6 @@ class WriteBatches:
         return parts
 
     def find_write(self, row_key: bytes, dot: Dot) -> IssuedWrite | None:
-        """Returns the write that has created the version `dot` of this key, from the open or the sent batches.
-
-        Returns None if no batch has that write, or if the write's client has its answer already.
-        """
         for batch in (*self.sent.values(), *self.open.values()):
             write = batch.find_write(row_key, dot, self._dots.prefix)
             if write is not None:

@@ -4,30 +4,23 @@
     coordinator ◀═ RelayReply ═══ relay ◀─ WriteReply ─┘
 
 The relay only carries messages. The coordinator counts each owner's acknowledgement, and keeps the hints. If an owner refuses, or
-no answer comes soon, the coordinator sends the write to this owner directly, now or by a hint (quorum.py).
+no answer comes soon, the coordinator sends the write to this owner directly, now or by a hint.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Protocol
 
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import WIDE, Answer, NodeId, RelayReply, RelayWrite, Sets, Write, WriteReply, encode
 from ringwise.core.peers.requests import Peers
 from ringwise.core.replication.replica import Replica
-from ringwise.core.replication.writes.batch import WriteRequest
+from ringwise.core.replication.writes.batch import WriteBatch, WriteRequest
+from ringwise.core.replication.writes.frames import WriteFrames
 
 PATIENCE = 0.4  # request timeouts. Then there is still time to send the write directly
-
-
-class Coordinator(Protocol):
-    """The sender of a batch (quorum.py)."""
-
-    def acknowledged(self, request: WriteRequest, reply: WriteReply) -> None: ...
-    def send_directly(self, request: WriteRequest) -> None: ...
 
 
 @dataclass(eq=False, slots=True)
@@ -57,28 +50,51 @@ class _Crossing(Request):
 
 
 class RelaySender:
-    """Sends the coordinator's writes to relays in other data centres, and sends them directly if a relay fails.
+    """The coordinator's side of relaying."""
 
-    A *relay* is an owner that passes writes on to the other owners in its data centre. A *crossing* is one message to a
-    relay, whose answers are awaited.
-    """
-
-    def __init__(self, shared: SharedState, coordinator: Coordinator) -> None:
+    def __init__(self, shared: SharedState, frames: WriteFrames) -> None:
         self._peers = shared.peers
         self._topology = shared.topology
         self._clock = shared.clock
         self._now = shared.now
-        self._coordinator = coordinator
+        self._frames = frames
         self._crossings: dict[int, _Crossing] = {}  # unanswered, by id: the oldest first
         self.relayed = 0  # writes that went to a relay
         self.repeated = 0  # writes that an owner then had to get directly
         self._deadlines = shared.timers.watch(self._crossings, PATIENCE * shared.config.request_timeout_ms, self._check)
 
-    def send(self, requests: list[WriteRequest], chunk: bytes) -> bool:
-        """Sends the encoded writes in `chunk` to one relay, and returns False if that is not possible.
+    def send(self, batch: WriteBatch, by_owner: dict[NodeId, Sequence[int]], is_fallback: bool) -> None:
+        """Sends the writes that can go by relays. It leaves in `by_owner` the ordinals that each owner has to get directly."""
+        if batch.is_repair:  # A local read has found nothing wrong in other data centres.
+            for owner in batch.replicas.distant:
+                by_owner.pop(owner, None)
+        if is_fallback or batch.in_pages or batch.is_synced:
+            return
+        topology = self._topology
+        everything = batch.tally.ordinals
+        distant = {owner for owner in by_owner if owner in topology.distant and self._peers.is_up(owner)}
+        groups: dict[tuple[NodeId, ...], list[int]] = {}
+        for replicas, ordinals in batch.by_set(everything):
+            by_datacenter: dict[str, list[NodeId]] = {}
+            for owner in replicas.writers:
+                if owner in distant and not self._frames.to_offer(batch, owner, ordinals):
+                    by_datacenter.setdefault(topology.datacenter_of[owner], []).append(owner)
+            for owners in by_datacenter.values():
+                if len(owners) > 1:
+                    groups.setdefault(tuple(owners), []).extend(ordinals)
+        for group, some in groups.items():
+            some.sort()
+            requests = [WriteRequest(batch, owner, some, self._peers.next_id(), batch.started_ms) for owner in group]
+            if self._cross(requests, self._frames.chunk(requests[0])):
+                batch.pending.update(dict.fromkeys(requests))
+                for owner in group:
+                    if left := sorted(set(by_owner.pop(owner)).difference(some)):
+                        by_owner[owner] = left
 
-        `requests` has one request for each owner that is to get the writes, and one of these owners becomes the relay. All of
-        them must be up, and in the same remote data centre.
+    def _cross(self, requests: list[WriteRequest], chunk: bytes) -> bool:
+        """Sends `chunk` to one of the owners in `requests`, as their relay. Returns False if that is not possible.
+
+        All these owners must be up, and in the same data centre.
         """
         # A coordinator keeps its relay, so that its writes keep their order. Different coordinators take different ones.
         relay = requests[self._topology.rank % len(requests)]
@@ -100,9 +116,8 @@ class RelaySender:
         return True
 
     def receive(self, crossing: _Crossing, owner: NodeId, reply: WriteReply | None) -> None:
-        """Counts an owner's answer that came through a relay.
-
-        If the owner has refused, or `reply` is None because the relay cannot reach it, the writes go to the owner directly.
+        """Counts an owner's answer. After a refusal, or None from a relay that cannot reach the owner, the writes go
+        directly.
         """
         request = crossing.waits_for.get(owner)
         if request is None:
@@ -110,7 +125,7 @@ class RelaySender:
         if reply is None or reply.refused:
             self._repeat(crossing, owner)
         else:
-            self._coordinator.acknowledged(request, reply)
+            request.batch.counter.acknowledged(request, reply)
             if request not in request.batch.pending:
                 del crossing.waits_for[owner]
         if not crossing.waits_for:
@@ -126,7 +141,15 @@ class RelaySender:
     def _repeat(self, crossing: _Crossing, owner: NodeId) -> None:
         request = crossing.waits_for.pop(owner)
         self.repeated += len(request.ordinals)
-        self._coordinator.send_directly(request)
+        self.send_directly(request)
+
+    def send_directly(self, request: WriteRequest) -> None:
+        """Sends a request straight to its owner. An owner whose answer does not count gets only hints, because the link
+        between the data centres may be congested.
+        """
+        batch = request.batch
+        if request.peer in batch.sets[request.ordinals[0]].distant or not batch.counter.ask(request):
+            batch.counter.lost(request)
 
     def _check(self, crossing: _Crossing) -> float:
         """Gives up a relay that has not answered in time. Returns the deadline of its request."""
@@ -176,9 +199,8 @@ class Relay:
         self._linked[peer] = self._clock.last
 
     def receive(self, link: Link, message: RelayWrite) -> None:
-        """Stores the records of the message, and passes them on to the owners that the message names.
-
-        The copies keep the topology epoch and the timestamp that the coordinator has put into the message.
+        """Stores the records, and passes them on to the owners that the message names, with the coordinator's epoch and
+        stamp.
         """
         kind = Sets if message.are_sets else Write
         self._replica.write(link, kind(message.id, message.epoch, message.stamp, message.chunk, span=message.span))
@@ -190,11 +212,10 @@ class Relay:
                 request.lost(owner)
 
     def _may_pass_on(self, link: Link, message: RelayWrite, owner: NodeId) -> bool:
-        """Returns whether this node may pass a write on to `owner`.
+        """Returns whether the owner is up, the coordinator is a member, and the write is no older than the link to the owner.
 
-        The owner has to be up, and the write's coordinator must still be a member of the cluster. The message's timestamp
-        must also not be older than this node's link to the owner (V8). A new link may mean that the owner has restarted. The
-        owner has then forgotten which timestamps to refuse as too old, and an old write could revive a deleted value.
+        A new link may mean that the owner has restarted, and has forgotten which stamps to refuse. An old write could then
+        revive a deleted value (V8).
         """
         is_member = link.peer not in self._topology.former
         # V7: the clock may have been set back.

@@ -12,7 +12,7 @@ greater stamp may be that of a later write, or of an earlier one that it has mis
 UNKNOWN. So does a SET whose narrower replacement has another coordinator, which may have answered already.
 
 An update may have found the SET before W owners have acknowledged it. A second write would then take effect again, so the
-coordinator first waits for the updates that are under way (`WriteQuorum._note_contest`).
+coordinator first waits for the updates that are under way (objections.py).
 
 An abandoned SET is never raised (R22), because the greater stamp may be that of its client's next write.
 """
@@ -32,7 +32,7 @@ from ringwise.core.data.merging import contexts, increments, shadowing, versions
 from ringwise.core.data.merging.linearizable import is_linearizable
 from ringwise.core.data.merging.validation import is_state_or_delta
 from ringwise.core.data.record import Dot, Sibling, head_of
-from ringwise.core.errors import Failure, Flushed, UnknownOutcome
+from ringwise.core.errors import Failure, Flushed, UnknownOutcome, as_unknown
 from ringwise.core.hybrid_clock import stamp_above
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.table import READ_LATEST, Step
@@ -43,12 +43,7 @@ from ringwise.core.sink import Then
 
 
 class ShadowedWrites:
-    """Writes a SET again, with a new stamp, if an owner has an earlier write whose greater stamp would hide the SET.
-
-    A *stamp* is a timestamp of the hybrid clock, and the version with the greatest stamp wins. "The greater stamp" is the one
-    that the owner has reported. To write *above* it means to write with a still greater stamp. A write's *ordinal* is its
-    index in its batch. A *dot* is the id of a version. An *update* is a read-modify-write.
-    """
+    """Delays the answers to SETs that a greater stamp hides, and writes them again above it."""
 
     def __init__(self, shared: SharedState, batches: WriteBatches, linearizable: ByConsensus) -> None:
         self._shared = shared
@@ -75,9 +70,34 @@ class ShadowedWrites:
     def complete(self, batch: WriteBatch, reached: Sequence[int]) -> Sequence[int]:
         """Returns the ordinals in `reached` whose clients can be answered now.
 
-        `reached` has the ordinals of the writes with enough acknowledgements. Each SET among them that a greater stamp hides
-        is left out of the result, and is written again.
+        These writes have enough acknowledgements. But a hidden SET is written again first, and a SET that has met a
+        transaction waits for its end.
         """
+        if batch.replicas.distant:
+            self.note_narrow(((batch.row_keys[i], batch.records[i]) for i in reached), batch.span)
+        if batch.below_majority or batch.greater_stamps:
+            reached = self._without_hidden(batch, reached)
+        if batch.behind_pending and not (batch.below_majority or batch.replicas.distant):
+            reached = [i for i in reached if not (i in batch.behind_pending and self._answers_later(batch, i))]
+        return reached
+
+    def _answers_later(self, batch: WriteBatch, ordinal: int) -> bool:
+        """Answers a SET once the transaction that is changing its key has ended (R21). Returns False if the bucket is gone.
+
+        The SET is ordered after the transaction, so its client must then be able to read all changes of the transaction.
+        """
+        row_key = batch.row_keys[ordinal]
+        sink = batch.sinks[ordinal]
+        index = batch.indexes[ordinal]
+        if (bucket := self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES]))) is None:
+            return False
+        then = Then(
+            lambda _: sink.stored(index, batch.records[ordinal]), lambda error: sink.failed(index, as_unknown(error))
+        )
+        self._linearizable.run(key_of(row_key), Step(READ_LATEST), STRONG, then, 0, bucket)
+        return True
+
+    def _without_hidden(self, batch: WriteBatch, reached: Sequence[int]) -> Sequence[int]:
         shadowed = [i for i in reached if i in batch.greater_stamps]
         if batch.below_majority or not batch.blind:
             self.remember(batch, reached if batch.below_majority else shadowed)
@@ -93,7 +113,7 @@ class ShadowedWrites:
         return [i for i in reached if i not in batch.greater_stamps]
 
     def _is_replaced(self, batch: WriteBatch, ordinal: int) -> bool:
-        """Returns whether a later write has replaced the write at this ordinal in this node's record."""
+        """Returns whether a later write has replaced this one in this node's record."""
         local = self._store.find(batch.slots[ordinal], batch.row_keys[ordinal])
         return bool(local and shadowing.is_replaced(batch.records[ordinal], local))
 
@@ -113,11 +133,10 @@ class ShadowedWrites:
         return not (issued is not None and issued.blind and replacement.stamp > batch.greater_stamps[ordinal])
 
     def _wait_for_updates(self, batch: WriteBatch, ordinal: int, may_be_earlier: bool) -> None:
-        """Waits for the running updates of the key, and then writes the hidden SET at this ordinal again.
+        """Waits for the running updates of the key, for a request timeout at most, and then writes the hidden SET again.
 
-        The SET fails with an unknown outcome if the wait outlasts the request timeout. `may_be_earlier` says that a majority
-        may have had the greater stamp before the SET began. In that case the SET also fails if an update has replaced both
-        the SET and the write that hid it. Nobody can tell then which of the two values the update has read.
+        `may_be_earlier` says that a majority may have had the greater stamp before the SET began. Then the SET fails if an
+        update has replaced both writes, because nobody can tell which value it has read.
         """
         row_key = batch.row_keys[ordinal]
         greater_stamp = batch.greater_stamps[ordinal]
@@ -148,12 +167,11 @@ class ShadowedWrites:
             self._fail(batch, ordinal, fault.failure)
 
     def _write_above(self, batch: WriteBatch, ordinal: int) -> None:
-        """Writes the hidden SET at this ordinal again above the greater stamp. The key's record is loaded first if
-        necessary.
+        """Writes a hidden SET again above the greater stamp, or the write that has replaced it, if the stamp can hide that
+        one.
 
-        A later write may have replaced the SET on this node. If the greater stamp can hide that later write, the later write
-        is repeated instead of the SET. Otherwise this node's record is just sent again. The SET fails with an unknown outcome
-        if a second write is not safe, as when its client has given up or the key has become linearizable.
+        The outcome is unknown if a second write is not safe, as when the client has given up or the key has become
+        linearizable.
         """
         slot = batch.slots[ordinal]
         row_key = batch.row_keys[ordinal]
@@ -186,7 +204,7 @@ class ShadowedWrites:
                 )
                 return
             if replacement is None or replacement.stamp > greater_stamp:
-                same = self._batches.open_internal(slot, row_key, batch.need, False, batch)
+                same = self._batches.open_again(batch, ordinal, blind=False, is_repair=True)
                 self._batches.add(same, slot, row_key, local_record, local_record, sink, index)
                 return
             issued = find_write(replacement.dot)
@@ -206,13 +224,14 @@ class ShadowedWrites:
             context = contexts.context_with_versions(context, contributions)
         write = versions.repetition_of(version, context)
         stamp = self._clock.issue()
-        again = self._batches.open_internal(slot, row_key, batch.need, True, batch)
+        again = self._batches.open_again(batch, ordinal, blind=True, is_repair=False)
         self._batches.avoid_proposed(row_key)
         record = self._dots.write(local_record, write, stamp_above(greater_stamp, stamp))
         self._batches.add(again, slot, row_key, local_record, record, sink, index)
 
     def _loaded(self, batch: WriteBatch, ordinal: int) -> None:
         self._loading -= 1
+        assert self._loading >= 0, "each wait ends once"
         self._write_again(batch, ordinal)
 
     def _lost(self, batch: WriteBatch, ordinal: int, error: Failure) -> None:
@@ -220,16 +239,14 @@ class ShadowedWrites:
         self._fail(batch, ordinal, error)
 
     def _find_write(self, row_key: bytes, dot: Dot) -> IssuedWrite | None:
-        """Returns the write that has created the version `dot` of the key, or None if that write is neither running nor
-        remembered.
-        """
+        """Returns the write that has made the version `dot` of the key, if it is under way or remembered."""
         write_id = row_key, dot
         return self._batches.find_write(row_key, dot) or self._ended.get(write_id) or self._ended_before.get(write_id)
 
     def note_narrow(self, writes: Iterable[tuple[bytes, bytes]], span: int) -> None:
-        """Notes what writes with this span have seen, which have ended on this node, or have come from another coordinator.
+        """Notes what narrow writes have seen, while a wider SET is under way that they may have replaced.
 
-        Each write is a row key and a record. They are noted only while a wider SET is under way, which they may have replaced.
+        Each write is a row key and a record. It has ended on this node, or has come from another coordinator.
         """
         if self._loading or any(sent.blind and sent.span < span for sent in self._batches.sent.values()):
             for row_key, record in writes:
@@ -238,9 +255,8 @@ class ShadowedWrites:
             self._timer.at(self._next_generation_ms)
 
     def _may_hide_narrow_replacement(self, batch: WriteBatch, ordinal: int, replaced: Sibling, local: bytes) -> bool:
-        """Returns whether a narrower write may have replaced the SET at this ordinal, and be hidden by the greater stamp.
-
-        `replaced` is the SET's version, and `local` is this node's record, which no longer has that version.
+        """Returns whether a narrower write may have replaced the SET's version `replaced`, and be hidden by the greater
+        stamp.
         """
         greater_stamp = batch.greater_stamps[ordinal]
         stamps = [each.stamp for each in versions.living_versions(head_of(local))]
@@ -255,12 +271,7 @@ class ShadowedWrites:
         )
 
     def remember(self, batch: WriteBatch, ordinals: Sequence[int]) -> None:
-        """Remembers the finished writes at these ordinals for a while, because a greater stamp at another owner may still
-        hide them.
-
-        They are remembered only while a SET that may have to be written again is under way. If one of these writes has
-        replaced that SET, that write is repeated instead of the SET.
-        """
+        """Remembers these ended writes for a while, if a SET is under way that they may have replaced."""
         if self._loading or any(sent.blind and not sent.below_majority for sent in self._batches.sent.values()):
             for ordinal in ordinals:
                 self._ended.update(batch.writes_at(ordinal, self._dots.prefix))
@@ -288,13 +299,10 @@ class ShadowedWrites:
 def find_replacement(
     record: bytes, replaced: Sibling, find_write: Callable[[Dot], IssuedWrite | None]
 ) -> Sibling | None:
-    """Returns the version in `record` that has overwritten the version `replaced`, if that newer version may have to be
-    written again. Otherwise it returns None.
+    """Returns the version in `record` that has overwritten `replaced`, if it may have to be written again.
 
-    A version may have to be written again while another owner may have an earlier write with a greater timestamp, which would
-    win. `find_write` takes a version's id, and returns the version's write only in that case. The latest such SET is
-    preferred, because a SET replaces all versions. If there is no such SET, the result is the version of the latest other
-    write that has removed `replaced`.
+    `find_write` knows the writes for which that is so. The latest SET among them is preferred, because it replaces all
+    versions. Otherwise the result is that of the latest other write that has removed `replaced`.
     """
     sets: list[Sibling] = []
     others: list[Sibling] = []

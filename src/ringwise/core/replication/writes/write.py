@@ -3,7 +3,11 @@
     SET ─▶ write.py makes a record with a new dot, and puts it into the memtable ─▶ batch.py: with other writes of the turn
         ─▶ end of the turn ─▶ quorum.py logs the batch, sends it to the other owners, and counts W acknowledgements ─▶ OK
 
-A node that owns no copy forwards the write (forwarding.py). A write waits for its old record if that is only on disk (B4).
+`write` is the paper's put(key, context, object). `put` is its shorter form for a plain SET, which is *blind*: it has no context,
+and replaces all versions that the coordinator has (V5).
+
+A node that owns no copy forwards the write (forwarding.py). A write waits for its old record if that is only on disk (B4), and
+goes through consensus if its key or level is linearizable.
 
 Invariant: a write of a client gets its dot here, and nowhere else.
 """
@@ -19,10 +23,7 @@ from msgspec import structs
 from ringwise.core import turn_end
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.forming import Forming
-from ringwise.core.consistency import EVERYWHERE, Level
-from ringwise.core.data.collections import collection_excerpts
-from ringwise.core.data.collections.collection_sync import SENT_WHOLE_MAX
-from ringwise.core.data.collections.indexed_collection import IndexedCollection
+from ringwise.core.consistency import Level
 from ringwise.core.data.collections.page_faults import PageUnreadable
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.merging import contexts, versions
@@ -48,14 +49,13 @@ from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.leases.granter import Granter
 from ringwise.core.local.shared_state import SharedState, TopologyChange
 from ringwise.core.peers import messages
-from ringwise.core.peers.chunks import OFFERED
 from ringwise.core.replication.batch_groups import HEALTHY, NOT_BLIND
 from ringwise.core.replication.forwarding import Forwarding
-from ringwise.core.replication.reads.batch import Names
 from ringwise.core.replication.reads.read import ReadCoordinator
 from ringwise.core.replication.routes import ByConsensus
 from ringwise.core.replication.writes.batch import WriteBatch, WriteBatches
 from ringwise.core.replication.writes.quorum import WriteQuorum
+from ringwise.core.replication.writes.repairs import Repairs
 from ringwise.core.sink import Sink
 
 
@@ -68,12 +68,7 @@ class Put(Protocol):
 
 
 class WriteCoordinator:
-    """Turns the writes of clients into new versions, and adds them to batches for the owners. It also sends repairs in
-    batches.
-
-    A batch is *open*, and takes writes, until the present iteration of the event loop ends. A *sink* is the object that
-    receives the outcome of a write, under the number `index`. A *stamp* is a timestamp of the hybrid clock.
-    """
+    """Turns the writes of clients into new versions, and adds them to batches for the owners."""
 
     def __init__(
         self,
@@ -89,15 +84,11 @@ class WriteCoordinator:
         self._shared = shared
         self._peers = shared.peers
         self._topology = shared.topology
-        self._buckets = shared.buckets
-        self._live = shared.buckets.live
         self._store = shared.store
         self._dots = shared.dots
         self._clock = shared.clock
         self._now = shared.now
         self._turn = shared.turn
-        self._config = shared.config
-        self._loader = shared.loader
         self._locked = shared.locked
         self._me = self._peers.me
         self._forming = forming
@@ -117,9 +108,9 @@ class WriteCoordinator:
         self._leased = granter.names
         self._note_sets = granter.note_sets
         self._guarded = shared.guarded
-        self._home = self._buckets.home
+        self._home = shared.buckets.home
         self.floors: dict[int, int] = {}  # R11: by slot, a stamp that an update may have had
-        self._turn.on(turn_end.READ_REPAIRS, self._write_merged)
+        self.repairs = Repairs(shared, self.batches, reads.quorum.repair)
         self._turn.on(turn_end.BATCHES, self.seal)
 
     # -- writes of clients
@@ -136,15 +127,11 @@ class WriteCoordinator:
         stamp: int = 0,
         has_waited: bool = False,
     ) -> None:
-        """Begins a SET that reads nothing, and replaces all versions that this node has of the key (V5). The sink gets the
-        outcome.
+        """Begins a plain SET, in the default bucket if none is given. A forwarded SET has a `stamp`, which this node's clock
+        must have passed.
 
-        The SET is forwarded if this node stores no copy of the key. It goes through Paxos if its key or level is
-        linearizable. `bucket` None means the default bucket. `stamp` is set if another node has forwarded the SET; this
-        node's clock must have passed that stamp.
-
-        A SET may first wait for a transaction's lock on its key. It does not if it `has_waited` for anything before, because
-        later operations on the key could overtake it during a second wait (B1).
+        A SET may first wait for a transaction's lock on its key. It does not if it `has_waited` before, because later
+        operations on the key could overtake it during a second wait (B1).
         """
         # hot path
         bucket = bucket or self._home
@@ -169,7 +156,7 @@ class WriteCoordinator:
             self._forward(key, slot, Write(value, "", 0, expiry_ms), level, True, sink, index, bucket)
         elif (old := self._store.find(slot, row_key)) is None:
             again = self._put_later(key, value, level, sink, index, expiry_ms, bucket, stamp)
-            self._loader.load(slot, row_key, again, partial(sink.failed, index))
+            self._shared.loader.load(slot, row_key, again, partial(sink.failed, index))
         elif row_key in self._guarded or (
             old and (old[FORM_AT] != PLAIN or old[COUNT_AT] > 1) and is_linearizable(old)
         ):
@@ -212,16 +199,13 @@ class WriteCoordinator:
         blind: bool = False,
         has_waited: bool = False,
     ) -> None:
-        """Begins a write that may have a causal context or a content type, or be a deletion. The sink gets the outcome.
-
-        The write is forwarded if this node stores no copy of the key. It goes through Paxos if its key or level is
-        linearizable. `stamp` is set if another node has forwarded the write. The write fails if the client's context has a
-        stamp too far in the future, unless the key's record already has a stamp as great (V7).
+        """Begins a write that may have a causal context or a content type, or be a deletion. The other arguments are as for
+        `put`.
         """
         if level.linearizable:
             self._linearizable.write(key, write, level, sink, index, bucket)
             return
-        bucket = bucket or self._buckets.home
+        bucket = bucket or self._home
         slot = bucket.slot_of(key)
         row_key = bucket.row_key(key)
         blind = blind or (write.context is None and not write.tombstone)
@@ -246,33 +230,25 @@ class WriteCoordinator:
             return
         context = write.context
         try:
-            if stamp:
-                self._clock.observe(stamp, self._now.wall_ms)
-            if context is not None and (write.derived or context.stamp <= versions.max_stamp(local_record)):
-                self._clock.follow(context.stamp, self._now.wall_ms)
-            elif context is not None:
-                self._clock.observe(context.stamp, self._now.wall_ms)
+            stamp = self._stamp_for(write, stamp, slot, local_record)
         except Failure as error:
             sink.failed(index, error)
             return
-        greatest = max(versions.max_stamp(local_record), context.stamp if context is not None else 0)
         if context is not None and bucket.last_wins:  # V6: it replaces versions that its writer has not seen, too
             write = structs.replace(write, context=contexts.context_with_record(context, local_record))
-        if write.derived:  # V6: its stamp is just above its context, so that writes which came meanwhile are newer
-            stamp = 0
-        elif stamp <= greatest or stamp <= self.floors.get(slot, 0):
-            stamp = self._clock.issue()
         self.batches.avoid_proposed(row_key)
         try:
             if context is not None and not (bucket.last_wins or write.derived):
                 write = sparing_unseen(write, context, local_record, self._now.wall_ms)
             record = self._dots.write(local_record, write, stamp)
-            if len(record) > (limit := self._config.siblings_bytes_max) and versions.adds_sibling(local_record, record):
+            if len(record) > (limit := self._shared.config.siblings_bytes_max) and versions.adds_sibling(
+                local_record, record
+            ):
                 sink.failed(index, SiblingsTooLarge(len(record), limit))
                 return
             self.batches.add(batch, slot, row_key, local_record, record, sink, index)
         except PageUnreadable as fault:
-            self._loader.recover(fault, again, partial(sink.failed, index))
+            self._shared.loader.recover(fault, again, partial(sink.failed, index))
             return
         except ContextOvertaken as refusal:
             sink.failed(index, refusal)
@@ -280,83 +256,25 @@ class WriteCoordinator:
         if blind and batch.need > 1:
             self._note_sets((row_key,), (record,))
 
-    # -- records that were read
+    def _stamp_for(self, write: Write, forwarded: int, slot: int, local_record: bytes) -> int:
+        """Returns a stamp above all that the write replaces: `forwarded` if that will do, or else a new one.
 
-    def confirm(
-        self, key: bytes, record: bytes, level: Level, sink: Sink, index: int, bucket: Bucket, names: Names = None
-    ) -> None:
-        """Writes a record that a read has found back to W owners, because fewer owners may have it so far (R1).
-
-        Fallback nodes count towards W only if the level is sloppy and too few owners are up.
+        Raises a Failure if the client's context is too far in the future, unless the key has a stamp as great (V7).
         """
-        slot = bucket.slot_of(key)
-        replicas = self._topology.in_scope(self._owner_set[slot], level.write_scope)
-        need = replicas.needed(level.w)
-        sloppy = level.sloppy and replicas.votes([*filter(self._peers.is_up, replicas.writers)]) < need
-        if sloppy and names is None and isinstance(record, IndexedCollection) and record.encoded_size > SENT_WHOLE_MAX:
-            # V3: fallback nodes keep only the changes of a large collection, and each change has had its own write.
-            sink.stored(index, record)
-        else:
-            self.repair(
-                slot, bucket.row_key(key), record, need, sink, index, names, level.write_scope, sloppy, level.synced
-            )
-
-    def repair(
-        self,
-        slot: int,
-        row_key: bytes,
-        record: bytes,
-        need: int,
-        sink: Sink,
-        index: int,
-        names: Names = None,
-        scope: int = EVERYWHERE,
-        sloppy: bool = False,
-        synced: bool = False,
-    ) -> None:
-        """Sends an existing record to the key's owners, and tells the sink when `need` of them have it (R3). No new version
-        is made.
-
-        If this node is an owner, it first merges the record with its own copy. For a large collection, `names` limits the
-        repair to the members with these names.
-        """
-        if row_key[:BUCKET_BYTES] not in self._live:
-            sink.failed(index, Flushed())
-            return
-        replicas = self._topology.sets[self._owner_set[slot]]
-        is_excerpt = collection_excerpts.is_excerpt(record)
-        # T4: a partner's vote counts only with that of this node, and of two owners none can be spared.
-        shares_vote = self._me == replicas.extra and replicas.partner is not None and need > 1 and not is_excerpt
-        owned = (shares_vote and not self._store.failed) or self._me in replicas.serving
-        local_record = self._store.find(slot, row_key) if owned else b""
-        if local_record is None:
-            again = partial(self.repair, slot, row_key, record, need, sink, index, names, scope, sloppy, synced)
-            self._loader.load(slot, row_key, again, partial(sink.failed, index))
-            return
-        if owned and (self._store.failed or not self._topology.formed):
-            sink.failed(index, WritesStopped(self._store.failure or "the cluster is forming; try again"))
-            return
-        self._clock.follow(versions.max_stamp(record), self._now.wall_ms)  # V12: no version leaves ahead of the clock.
-        in_pages = need > 1 and names is None and owned and isinstance(record, IndexedCollection)
-        batch = self.batches.open_internal(
-            slot, row_key, need, False, in_pages=in_pages, scope=scope, is_stored=owned, sloppy=sloppy, synced=synced
-        )
-        if is_excerpt:  # its base is OFFERED, because it is not the whole record
-            batch.rows.append((slot, row_key, OFFERED, record, sink, index))
-            return
-
-        def add_to_batch(slot: int, row_key: bytes, local: bytes, merged: bytes) -> None:
-            if isinstance(merged, IndexedCollection) and names is not None:
-                merged = collection_excerpts.with_confirmation(merged, names)
-            elif need == 1 and isinstance(merged, IndexedCollection) and merged[:8] == local[:8]:
-                sink.stored(index, merged)  # nothing is new here, and the other owners are about to get it
-                return
-            self.batches.add(batch, slot, row_key, local, merged, sink, index)
-
-        try:
-            self._shared.incoming.store(slot, row_key, local_record, record, put=add_to_batch)
-        except PageUnreadable as fault:
-            sink.failed(index, fault.failure)
+        wall_ms = self._now.wall_ms
+        greatest = versions.max_stamp(local_record)
+        if forwarded:
+            self._clock.observe(forwarded, wall_ms)
+        if write.context is not None:
+            seen = write.context.stamp
+            if write.derived or seen <= greatest:
+                self._clock.follow(seen, wall_ms)
+            else:
+                self._clock.observe(seen, wall_ms)
+            greatest = max(greatest, seen)
+        if write.derived:  # V6: Its stamp is just above its context, so that writes which came meanwhile are newer.
+            return 0
+        return forwarded if forwarded > max(greatest, self.floors.get(slot, 0)) else self._clock.issue()
 
     # -- batches
 
@@ -372,14 +290,7 @@ class WriteCoordinator:
         bucket: Bucket,
         is_chosen: bool = False,
     ) -> WriteBatch | None:
-        """Returns the open batch for a write, and opens one if necessary.
-
-        Returns None in two cases. If the write is refused, the sink gets the error. If the write has to wait, `again` is
-        called later to begin it anew.
-
-        `is_chosen` says that Paxos has already decided the write (R12). Such a write is refused for overload only when the
-        memtable is completely full, whereas other writes of clients are refused earlier.
-        """
+        """Returns the open batch for a write, as `_open_batch` does, and opens one only if necessary."""
         if row_key in self._open_reads:
             self.seal()
         code = bucket.code | self._groups[self._owner_set[slot]] | level.code | NOT_BLIND * (not blind)
@@ -388,21 +299,17 @@ class WriteCoordinator:
     def _local_record(
         self, slot: int, row_key: bytes, again: Callable[[], None], sink: Sink, index: int
     ) -> bytes | None:
-        """Returns this node's record of the key, or None if the record is only on disk.
-
-        In that case it starts to load the record, and calls `again` afterwards. If the load fails, or the bucket is flushed
-        meanwhile, the sink gets an error instead.
-        """
+        """Returns this node's record of the key. If that is on the disk, it returns None, and calls `again` after the load."""
         record = self._store.find(slot, row_key)
         if record is None:
 
             def loaded() -> None:
-                if row_key[:BUCKET_BYTES] in self._live:
+                if row_key[:BUCKET_BYTES] in self._shared.buckets.live:
                     again()
                 else:  # T5: what an update has read is void, too
                     sink.failed(index, Flushed())
 
-            self._loader.load(slot, row_key, loaded, partial(sink.failed, index))
+            self._shared.loader.load(slot, row_key, loaded, partial(sink.failed, index))
         return record
 
     def _open_batch(
@@ -416,10 +323,10 @@ class WriteCoordinator:
         bucket: Bucket,
         is_chosen: bool = False,
     ) -> WriteBatch | None:
-        """Opens a batch for a write, and returns it.
+        """Opens a batch for a write. If the batch is not `local`, the caller has to forward the write instead of adding it.
 
-        If the batch's `local` is false, the caller has to forward the write instead of adding it. Returns None in two cases.
-        If the write is refused, the sink gets the error. If the cluster has not formed yet, `again` is called once it has.
+        Returns None if the sink has got a refusal, or if `again` will be called when the cluster has formed. A write that
+        `is_chosen` by Paxos is refused for overload only when the memtable is completely full (R12).
         """
         if self._forming.holds_writes:
             self._forming.wait(again, sink, index)
@@ -437,10 +344,8 @@ class WriteCoordinator:
     def _new_batch(
         self, slot: int, level: Level, blind: bool, bucket: Bucket, is_healthy: bool, is_chosen: bool
     ) -> WriteBatch:
-        """Returns an empty batch for writes to the owners of the slot.
-
-        Raises a Failure if too few nodes are up for the level, or if this node must not take writes now, for example because
-        its clock is skewed or its memtable is full.
+        """Returns an empty batch for the owners of a slot. Raises a Failure if too few nodes are up for the level, or if this
+        node must not take writes now.
         """
         if self._now.skew_ms:
             raise ClockSkewed(self._now.skew_ms)
@@ -463,12 +368,14 @@ class WriteCoordinator:
                 raise WritesStopped(self._store.failure)
             if self._store.is_full if is_chosen else self._store.overloaded:
                 raise (
-                    AwaitsCompaction() if self._store.is_paced else Overloaded("memtable", self._config.memtable_bytes)
+                    AwaitsCompaction()
+                    if self._store.is_paced
+                    else Overloaded("memtable", self._shared.config.memtable_bytes)
                 )
             if up < need:
                 raise QuorumNotReached(needed=need, acknowledged=up)
             if not is_healthy and up - sum(map(self._peers.full, serving)) < need:
-                raise Overloaded("send", self._config.queue_bytes_max)
+                raise Overloaded("send", self._shared.config.queue_bytes_max)
         return batch
 
     def _forward(
@@ -478,14 +385,6 @@ class WriteCoordinator:
         forwarded = messages.ForwardedWrite(key, level.name.encode(), stamp, write, blind, False, bucket.number)
         is_ordered = not (self._shared.has_key_events and sink.is_in_key_order())
         self._forwarding.send(forwarded, slot, sink, index, ordered=is_ordered)
-
-    def _write_merged(self) -> None:
-        """Begins the read repairs that reads have asked for in this iteration of the event loop (R3)."""
-        repair = self._reads.quorum.repair
-        merged = repair.merged
-        repair.merged = []
-        for record in merged:
-            self.repair(*record)
 
     def seal(self) -> None:
         """Sends the open write batches and then the open read batches, so that every owner sees the writes first (B1)."""
@@ -500,10 +399,8 @@ class WriteCoordinator:
     # -- a new topology
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """Adapts the unfinished writes to a new topology (T5).
-
-        Writes to flushed buckets fail, and all writes fail if this node is no member any more. The others go on with the
-        present owners.
+        """Fails the writes to flushed buckets, and all writes if this node is no member any more. The others go on with the
+        present owners (T5).
         """
         if change.ended:
             self._give_up(Flushed(), "the database was flushed meanwhile", change.ended)
@@ -511,15 +408,14 @@ class WriteCoordinator:
         if change.moved and former is not None:
             self._give_up(Replaced(former.story), "this node is no member any more")
         elif change.moved:
-            self.quorum.move()
+            self.quorum.refused_writes.move()
             self.batches.regroup()
             self._send_open()
 
     def _give_up(self, refusal: Failure, detail: str, ended: frozenset[bytes] | None = None) -> None:
-        """Fails all unfinished writes. If `ended` is given, only the writes to the buckets with these key prefixes fail.
+        """Fails the unfinished writes: all, or those in the `ended` incarnations of buckets.
 
-        A write that was never sent fails with the error `refusal`. Every other write fails with an unknown outcome, because
-        another node may have stored it.
+        Only a write that was never sent gets `refusal`. The outcome of the others is unknown.
         """
         for code, batch in [item for item in self.open.items() if ended is None or item[1].prefix in ended]:
             del self.open[code]

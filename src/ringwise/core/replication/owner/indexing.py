@@ -14,7 +14,7 @@ from functools import partial
 
 from msgspec import structs
 
-from ringwise.core.data.collections.indexed_collection import indexed_if_large, is_worth_an_index
+from ringwise.core.data.collections.indexed_collection import indexed_if_large, is_worth_an_index, may_be_large
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.operations.table import failure_of
 from ringwise.core.peers.chunks import Chunk
@@ -34,11 +34,12 @@ def _indexed(chunk: Chunk) -> Chunk:
     return structs.replace(chunk, records=list(map(indexed_if_large, chunk.records)))
 
 
-class LargeWrites:
-    """Delays the writes that bring whole large collections to this owner, until a worker thread has built the collections'
-    indexes. A write comes as a *chunk*, a list of records with their keys.
-    """
+def indexed_at_once(chunk: Chunk) -> Chunk:
+    """Returns a chunk that is too small for a worker, with the indexes that its collections need."""
+    return _indexed(chunk) if chunk.records and may_be_large(chunk.records) else chunk
 
+
+class Indexing:
     def __init__(self, shared: SharedState) -> None:
         self._store = shared.store
         self._conditions = shared.conditions
@@ -47,11 +48,9 @@ class LargeWrites:
         self._unindexed: deque[tuple[_Waiting, list[Callable[[], None]]]] = deque()  # A worker has the first one.
 
     def take(self, chunk: Chunk, store: Callable[[Chunk], None]) -> bool:
-        """Delays a write if it has large collections, or shares a key with a delayed write. Returns whether the write is
-        delayed.
+        """Delays a write that has large collections, or shares a key with a delayed write, and returns whether it has.
 
-        For a delayed write, `store` is called later with the chunk, whose collections then have their indexes. Otherwise the
-        caller stores the chunk itself.
+        `store` is then called later, with the indexed chunk.
         """
         for each in self.waiting:
             if each.sent == chunk:
@@ -74,11 +73,7 @@ class LargeWrites:
         self._store.compute(partial(_indexed, write.sent), self._made)
 
     def _made(self, chunk: Chunk | BaseException) -> None:
-        """Receives a chunk whose indexes the worker thread has built, or the exception with which the worker has failed.
-
-        It gives the worker the next chunk to index, and stores the delayed writes that no longer have to wait. After an
-        exception, the failed write is discarded.
-        """
+        """Takes the worker's result, gives it the next chunk, and stores the writes that no longer have to wait."""
         write, ends = self._unindexed.popleft()
         if self._unindexed:
             self._index_next()
