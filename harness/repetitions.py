@@ -54,13 +54,6 @@ class Compared:
     def median(self, system: str, name: str) -> float:
         return median(float(getattr(result, name)) for result in self.results[system])
 
-    def ratios(self, system: str) -> list[float]:
-        first = next(iter(self.results.values()))
-        return [own.rate / other.rate for own, other in zip(self.results[system], first, strict=True)]
-
-    def failures(self, system: str) -> int:
-        return sum(result.failures for result in self.results[system])
-
 
 @dataclass(frozen=True)
 class Repetitions:
@@ -120,24 +113,3 @@ def pair_cells(rates: Sequence[float], others: Sequence[float]) -> list[str]:
 
 def others_share(found: Sequence[Compared]) -> float:
     return median(result.others_share for each in found for own in each.results.values() for result in own)
-
-
-def table(found: Sequence[Compared], ratio: str) -> str:
-    """As Markdown. `ratio` is the heading of the ratios to the first system."""
-    rows = [
-        [
-            "" if number else each.title,
-            "" if number else str(each.connections),
-            system,
-            f"{each.median(system, 'rate'):,.0f}",
-            f"{median(each.ratios(system)):.2f}",
-            f"{each.median(system, 'p50_ms'):.2f}",
-            f"{each.median(system, 'p99_ms'):.2f}",
-            f"{each.median(system, 'cpu_us'):,.0f}",
-            f"{each.failures(system):,}",
-        ]
-        for each in found
-        for number, system in enumerate(each.results)
-    ]
-    headings = "load", "connections", "system", "a second", ratio, "p50 ms", "p99 ms", "CPU µs", "failed"
-    return report.markdown_table(headings, rows)
