@@ -34,7 +34,7 @@ class Machine(StoreMachine):
 
     @property
     def purging(self) -> bool:
-        return self.store._purge is not None
+        return self.store._purges.running is not None
 
     def find(self, bucket: BucketIncarnation, number: int) -> bytes | None:
         return self.store.find(*row(bucket, number))

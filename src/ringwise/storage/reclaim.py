@@ -19,6 +19,7 @@ from collections.abc import Callable
 from functools import partial
 
 from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.keyspace.full_disks import AMPLE, FULL, Space
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.memtable.purge import PAUSE_MS, PAUSE_MS_MAX
 from ringwise.storage.pages.free_list import FreeList
@@ -28,6 +29,7 @@ SHARE = 0.25
 LOW_LOOK_MS = 1_000.0  # On a disk that is low on space, passes also rest for as long as they have run.
 LOW_ROWS_SHARE = 1 / 64
 DISK_BYTES_MIN = 1024 * 1024  # A smaller disk use is not worth a flush.
+REWRITES_RESERVE_SHARE = 1 / 6  # On a full disk, the files may grow by this share of the reserve between two passes.
 REWRITTEN_BYTES_PER_S = 2 * 1024 * 1024  # on average: a percent of a core
 # A clean stop waits for the end of a job. Smaller ones would rewrite the SSTables at their borders again and again.
 JOB_BYTES = 256 * 1024 * 1024
@@ -58,7 +60,7 @@ class SpaceReclaimer:
         self._clock_ms = clock_ms
         self._on_failed = on_failed
         self._on_succeeded = on_succeeded
-        self.has_failed = False  # A job of the latest pass has failed.
+        self._has_failed = False  # A job of the latest pass has failed.
         self._pause_ms = PAUSE_MS  # It doubles with each pass that fails, as that of a purge does.
         self._unreclaimed_bytes = 0  # Passes have begun for so many removed bytes since the last one that succeeded.
         self._rows_before = self._bytes_before = 0  # what was removed before the last pass began
@@ -66,6 +68,7 @@ class SpaceReclaimer:
         self._next_slot = ALL_SLOTS
         self._working = False
         self._table_bytes_after = 0  # the size of the engine's files after the last pass
+        self._stored_at_refusal = engine.table_bytes
         self._began_ms = self._low_look_ms = clock_ms()
 
     def is_due(self, removed_rows: int, removed_bytes: int, log_bytes: int, memtable: list[dict[bytes, bytes]]) -> bool:
@@ -79,7 +82,7 @@ class SpaceReclaimer:
         size = removed_bytes - self._bytes_before
         if not (rows or size or self._free_list.freed):
             return False
-        if self._working or self._next_slot < ALL_SLOTS or self._clock_ms() < self._look_ms:
+        if not self.is_idle or self._clock_ms() < self._look_ms:
             return False
         self._look_ms = self._clock_ms() + LOOK_MS
         size += self._free_list.unused_bytes(self._clock_ms())
@@ -87,22 +90,27 @@ class SpaceReclaimer:
         all_rows = self._engine.count() + sum(map(len, memtable))
         return disk_bytes >= DISK_BYTES_MIN and (size >= SHARE * disk_bytes or rows >= SHARE * all_rows)
 
-    def is_urgent(self, removed_rows: int, removed_bytes: int, room_bytes: int, missing_bytes: int) -> bool:
+    def is_urgent(self, removed_rows: int, removed_bytes: int, space: Space, level: int, compaction_bytes: int) -> bool:
         """Returns whether a pass should begin now. Call it if the disk is low on space, or if the last pass has failed.
 
         `removed_rows` and `removed_bytes` are totals since the store opened. `room_bytes` is the free space beyond what the
         node keeps in reserve, and 0 if the disk is full. `missing_bytes` is the space that the disk lacks to rewrite the
         files at their present size. No pass begins until at least `missing_bytes` have been removed.
         """
-        if self._working or self.is_running or self._clock_ms() < self._low_look_ms:
+        if level == AMPLE and not self._has_failed:
+            return False
+        if not self.is_idle or self._clock_ms() < self._low_look_ms:
             return False
         self._low_look_ms = self._clock_ms() + LOW_LOOK_MS
         size = removed_bytes - self._bytes_before + self._free_list.unused_bytes(self._clock_ms())
-        if size + self._unreclaimed_bytes < missing_bytes:  # The pass would fill the disk, and stop the log.
+        if (
+            size + self._unreclaimed_bytes < compaction_bytes - space.free_bytes
+        ):  # The pass would fill the disk, and stop the log.
             return False
-        if self.has_failed:
+        if self._has_failed:
             return True
         grown = max(0, self._engine.table_bytes - self._table_bytes_after)
+        room_bytes = 0 if level == FULL else space.room_bytes
         has_lost_rows = removed_rows - self._rows_before > LOW_ROWS_SHARE * self._engine.count()
         return size + grown >= max(room_bytes, DISK_BYTES_MIN) or (not room_bytes and has_lost_rows)
 
@@ -112,17 +120,27 @@ class SpaceReclaimer:
         If the flush has failed with `error`, no pass begins. The store reports the failure itself.
         """
         if error is None:
-            self.has_failed = False
+            self._has_failed = False
             self._unreclaimed_bytes += removed_bytes - self._bytes_before
             self._rows_before = removed_rows
             self._bytes_before = removed_bytes
             self._next_slot = 0
             self._began_ms = self._clock_ms()
 
-    @property
-    def table_bytes_after(self) -> int:
-        """Returns the size of the engine's files at the end of the last pass, and 0 before the first one."""
-        return self._table_bytes_after
+    def must_pace(self, flush_bytes: int, space: Space, compaction_bytes: int, refuses_growth: bool) -> bool:
+        """Returns whether all writes have to wait until a pass has freed space on a full disk.
+
+        While the cluster `refuses_growth`, commands such as EXPIRE still store values again, so the files keep growing. Writes
+        wait once that growth exceeds a limit, but only if a pass is running or has room to run.
+        """
+        stored_bytes = self._engine.table_bytes + flush_bytes
+        if not refuses_growth:
+            self._stored_at_refusal = stored_bytes
+        grown = stored_bytes - max(self._stored_at_refusal, self._table_bytes_after)
+        # Less the part that `Store.make_room` leaves unflushed, this limit is still enough to begin a pass.
+        grown_max = max(2 * DISK_BYTES_MIN, REWRITES_RESERVE_SHARE * space.reserve_bytes)
+        will_compact = self.is_running or space.free_bytes >= compaction_bytes
+        return will_compact and grown > grown_max
 
     @property
     def is_running(self) -> bool:
@@ -134,7 +152,7 @@ class SpaceReclaimer:
 
     def submit(self) -> None:
         """Gives the next slots of a running pass to the worker, unless the previous job is still running."""
-        if not self._working and self._next_slot < ALL_SLOTS:
+        if self.is_running and not self._working:
             first = self._next_slot
             self._next_slot = min(ALL_SLOTS, first + slots_of_a_job(self._engine.table_bytes))
             self._working = True
@@ -143,7 +161,7 @@ class SpaceReclaimer:
     def _done(self, error: BaseException | None) -> None:
         self._working = False
         if error is not None:
-            self.has_failed = True
+            self._has_failed = True
             self._on_failed(error)
         if self._next_slot >= ALL_SLOTS:
             self._end_pass()
@@ -153,7 +171,7 @@ class SpaceReclaimer:
         self._look_ms = now_ms + max(LOOK_MS, 1000 * self._engine.table_bytes / REWRITTEN_BYTES_PER_S)
         self._low_look_ms = now_ms + max(LOW_LOOK_MS, now_ms - self._began_ms)
         self._table_bytes_after = self._engine.table_bytes
-        if self.has_failed:
+        if self._has_failed:
             self._low_look_ms += self._pause_ms
             self._pause_ms = min(PAUSE_MS_MAX, 2 * self._pause_ms)
         else:

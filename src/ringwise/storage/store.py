@@ -27,7 +27,7 @@ from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.keys import is_btree_row, is_memory_row, split_storage_key, storage_key
 from ringwise.core.data.record import memory_size_of
 from ringwise.core.hybrid_clock import wall_of
-from ringwise.core.keyspace.full_disks import AMPLE, FULL, Space
+from ringwise.core.keyspace.full_disks import Space
 from ringwise.core.local.interface import Backlog, DropApproval, LogFailed
 from ringwise.core.local.step_rows import serves_cache
 from ringwise.core.peers.chunks import encode_chunk, row_keys_in
@@ -40,20 +40,23 @@ from ringwise.storage.integrity.healing import Healing
 from ringwise.storage.log.commitlog import CommitLog, SyncMode
 from ringwise.storage.log.replay import Replay
 from ringwise.storage.log.store_log import MEBIBYTE, RETRY_MS, ROOM_BYTES, StoreLog
+from ringwise.storage.memtable.bucket_purges import BucketPurges
+from ringwise.storage.memtable.cache_shares import CacheShares
 from ringwise.storage.memtable.checkpoints import Checkpoints
 from ringwise.storage.memtable.flush import Flush
-from ringwise.storage.memtable.purge import Purge, Ranges, VoidRows, void_test, without
+from ringwise.storage.memtable.frozen import FrozenMemtable, Staging
+from ringwise.storage.memtable.purge import Purge, Ranges, void_test
 from ringwise.storage.memtable.records import Records, empty_tables
 from ringwise.storage.memtable.slot_drops import SlotDrops
-from ringwise.storage.pages.flush import PageFlush, Staging
+from ringwise.storage.pages.flush import PageFlush
 from ringwise.storage.pages.free_list import FreeList
 from ringwise.storage.pages.losses import LostCollections
 from ringwise.storage.pages.reader import Fork
 from ringwise.storage.pages.scrub import PageScrub
-from ringwise.storage.reclaim import DISK_BYTES_MIN, SpaceReclaimer
+from ringwise.storage.reclaim import SpaceReclaimer
+from ringwise.storage.store_conditions import StoreConditions
 from ringwise.storage.summaries import rows
 from ringwise.storage.summaries.catch_up import ReplayedRows
-from ringwise.storage.summaries.expired import NOTE_BYTES
 from ringwise.storage.summaries.scrub import Scrub
 from ringwise.storage.summaries.summaries import SETTLE_RUN, UNSETTLED_MAX
 
@@ -65,23 +68,15 @@ STOP_RECORDS_MAX = 50_000  # with more in the log, a clean stop flushes them, so
 STOP_BYTES_MAX = 64 * MEBIBYTE
 CHECKPOINT_MS = 300_000.0  # with buckets of `btree` or `memory`, a write is flushed after so long at the latest
 UNDER_WAY_BYTES = 32 * MEBIBYTE  # that other nodes may still send to a store which is overloaded
-OVERLOADED_MS = 3_000.0  # a store that refuses writes for longer has more than a burst of them
 STUCK_MS = 10_000.0  # A flush that takes longer counts as stuck.
 GIVE_UP_PRESSURE = 1.9  # a flush this late does not wait for the summaries of the replayed rows
 GIVE_UP_GROWTH = 0.4  # unless the replay itself has filled the memtable so much
 EXPIRY_ENTRY_BYTES = 150  # of memory, for an entry of the expiry index
-LENT_CACHE_SHARE = 0.75  # at most, for summaries, filters and indexes
-PAGES_SHARE = 0.5  # of the cache. Pages also get what records leave free, and records what pages do
-EXPIRED_NOTES_SHARE = 0.25  # of the cache, at most, for the notes of expired keys
-REMAINS_SHARE = 0.75  # of the cache, at most, for dead records that are being collected
-SUMMARY_BYTES = 12 * MEBIBYTE  # The summaries of one large bucket take so much. More come out of the cache.
 LARGE_RECORD_BYTES = 64 * 1024
 ENTRY_BYTES = 200  # what CPython spends on an entry of the memtable, beside the bytes of the chunk
 BTREE_FLUSH_FACTOR = 3  # A flush writes such rows to a journal, and then to pages that may be half empty.
 UNFLUSHED_ROOM_SHARE = 1 / 4  # The log and the memtable are flushed when one of them is this share of the disk's room.
 UNFLUSHED_RESERVE_SHARE = 1 / 16  # They may always grow to this share of its reserve, or each write would be flushed.
-# On a full disk, the files may grow by this share of the reserve between two compactions.
-REWRITES_RESERVE_SHARE = 1 / 6
 BACKGROUND_BYTES = 128 * 1024  # of the log: then the summaries should take up these writes
 NO_OFFSET = 1 << 64  # No log gets so far.
 
@@ -146,7 +141,6 @@ class Store(Records, StoreLog):
 
         self._readers = readers or worker
         Records.__init__(self, engine, worker, self._readers, clock_ms, config.cache_bytes, config.cold_queue_max)
-        self._cache_bytes_max = config.cache_bytes
         self._memtable_bytes_max = config.memtable_bytes
         self._memtable_bytes = 0  # as if it had every record that was appended since the last freeze
         self._memtable_records = 0
@@ -161,12 +155,10 @@ class Store(Records, StoreLog):
         self._has_flushed_pages = False  # The last flush had paged collections.
         self._has_piled_pages = False  # Changed pages pile up behind a flush that fails or hangs.
         self.is_paced = False  # Writes wait for a compaction of the full disk.
-        self._stored_at_refusal = engine.table_bytes
         self._flush_retry_ms = 0.0
         self._background_offset = 0  # From this log offset on, `background` should run soon.
         self._watched_offset = NO_OFFSET
         self._on_growth: Callable[[], None] = lambda: None
-        self._overloaded_ms: float | None = None  # since when the store is overloaded
         self._taken_slots: set[int] = set()  # the slots in which `put_absent` has put records
         self.is_in_haste = False  # no client waits for this node, and a move waits for its flushes
         self._checkpoints = Checkpoints(worker)
@@ -174,17 +166,17 @@ class Store(Records, StoreLog):
         self._has_timed_flushes = self._has_btree = False
         self._frozen_bytes = 0  # This is the size of the memtable that is being flushed.
         self._frozen_ms = clock_ms()
-        self._purge: Purge | None = None
-        self.held: set[bytes] = set()  # These void incarnations wait for `release`, and so do new purges (S13).
-        self._void: Ranges = ()
-        self._is_purge_due = False
+        self._report = StoreConditions(self.conditions, clock_ms)
+        self._purges = BucketPurges(self._summaries, self._walks, self._report, self._begin_purge, clock_ms)
+        self.held = self._purges.held
+        self.release = self._purges.release
         self._stagings: list[Staging] = []
         # This is the size of the pages to stage. They hurry the flush, but one staging alone holds no writer back.
         self._staged_bytes = 0
         replayed = replayed or Fork()
         self._free_list = FreeList(engine, replayed, clock_ms())
         self._reclaimer = SpaceReclaimer(
-            engine, worker, self._free_list, clock_ms, self._space_kept, self._space_returned
+            engine, worker, self._free_list, clock_ms, self._report.space_kept, self._space_returned
         )
 
         engine.pages.loop_thread = get_ident()
@@ -203,8 +195,7 @@ class Store(Records, StoreLog):
         self._frozen_records = self._frozen_removed = 0  # that were logged, and removed, before the last freeze
         self._count_memtable()
 
-        self._summaries.expired.count_max = int(config.cache_bytes * EXPIRED_NOTES_SHARE) // NOTE_BYTES
-        self._summaries.remains.bytes_max = int(config.cache_bytes * REMAINS_SHARE)
+        self._cache_shares = CacheShares(config.cache_bytes, self._cache, self._summaries, engine)
         head = rows.load(engine, self._summaries)
         self._summaries.expiry_index.now_ms = wall_of(self.stamp)
         self._catch_up = ReplayedRows(self._summaries, engine, worker, self.tables, replay.summarized())
@@ -237,11 +228,11 @@ class Store(Records, StoreLog):
             worker,
             lambda: self.tables,
             self._reads.restart,
-            self._space_kept,
+            self._report.space_kept,
             clock_ms,
         )
-        self._share_cache()
-        self._resize_caches()
+        self._cache_shares.lend()
+        self._cache_shares.resize_caches()
 
     def compute[T](self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Runs a job in a worker, and then calls `then` on the event loop with its result or its exception."""
@@ -260,48 +251,22 @@ class Store(Records, StoreLog):
         """
         self._has_timed_flushes = any(is_btree_row(prefix) or is_memory_row(prefix) for prefix in live)
         self._has_btree = any(map(is_btree_row, live))
-        # An empty bucket needs no purge. But the summaries may lack rows after a start, and a failed purge begins anew.
-        is_due = self._live is None or 0 in self.tree.ready or (self._purge is not None and self._purge.is_paused)
+        # An empty bucket needs no purge, but the summaries may lack rows after a start.
+        may_lack_rows = self._live is None or 0 in self.tree.ready
         if self._live is None and self.held:  # The replayed rows are in no summary, and a flush comes before the purge.
             self._summaries.void.add_unknown()
         ended = self._summaries.ended
         self._set_live(live, fresh, void_test(void) if void else None)
-        if void:
-            self._void = void
-            self._is_purge_due |= is_due or self._summaries.ended > ended
-        if not self.held:
-            self.release(())
+        self._purges.set_void(void, may_lack_rows or self._summaries.ended > ended)
         self._background_offset = 0
-
-    def release(self, prefixes: Collection[bytes]) -> None:
-        """Takes these prefixes of emptied buckets out of `held`, so that their rows may be purged. Begins a purge if one is
-        due.
-
-        The purge removes the rows of all emptied and dropped buckets, except those that are still in `held`.
-        """
-        self.held.difference_update(prefixes)
-        if self._is_purge_due:
-            self._is_purge_due = bool(self.held)
-            self._ingested.drop(void_test(without(self._void, self.held)))
-            self._purge = Purge(
-                self.layers,
-                self._cache,
-                self._engine,
-                self._worker,
-                self._summaries.void,
-                without(self._void, self.held),
-                self._memory_purged,
-                self._space_kept,
-                self._clock_ms,
-            )
-            self._background_offset = 0
 
     @property
     def is_purging(self) -> bool:
         """Returns whether the store is deleting the rows of flushed buckets, and can make progress. It makes none while the
         deletion, a flush of the memtable or the commit log has failed.
         """
-        return not (self._purge is None or self._purge.is_paused or self.failed or self.flush_fails)
+        purge = self._purges.running
+        return not (purge is None or purge.is_paused or self.failed or self.flush_fails)
 
     def drop_slots(self, slots: Sequence[int], approve: DropApproval) -> None:
         self._drops.request(slots, approve)
@@ -310,23 +275,6 @@ class Store(Records, StoreLog):
     @property
     def is_dropping(self) -> bool:
         return self._drops.is_active
-
-    def sizes_of(self, prefixes: Collection[bytes]) -> dict[bytes, tuple[int | None, int]]:
-        """Returns an estimate of (number of keys, bytes) for each of these bucket prefixes.
-
-        The number of keys is None instead of 0 while the summaries of some slots are still incomplete.
-        """
-        return self._summaries.sizes_of(prefixes)
-
-    @property
-    def live_bytes(self) -> int:
-        """Returns an estimate of the size of the records in all live buckets."""
-        return sum(size for _, size in self.sizes_of(self._summaries.live).values())
-
-    def settled_bytes(self) -> dict[bytes, int]:
-        """Returns the size of each live bucket by prefix, without the latest writes. Unlike `sizes_of`, it is always quick."""
-        counts = {prefix: self._summaries.counts(prefix, b"") for prefix in self._summaries.live}
-        return {prefix: each.size_bytes for prefix, each in counts.items() if each is not None}
 
     def checkpoint[T](self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Requests a flush of all writes so far, after which a worker runs `job`. No other flush begins while the job runs.
@@ -415,18 +363,6 @@ class Store(Records, StoreLog):
         advance the log, so without this entry two flushes could have the same offset.
         """
         return self._log.append([_NO_ROWS])
-
-    def _in_memory(self, slot: int, row_keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
-        """Returns the record of each of these row keys that has an entry in memory, by row key. All rows are of one slot.
-
-        The record is b"" for a row that is known to be absent, and None for a damaged row.
-        """
-        found = self._cache.entries_among(slot, row_keys) | self._ingested.rows_among(slot, row_keys)
-        for table in filter(None, (layer[slot] for layer in self.layers())):
-            found.update(filter(table.__contains__, row_keys))
-        if self._lost:
-            found.update(row_key for row_key in row_keys if storage_key(slot, row_key) in self._lost)
-        return {row_key: self._peek(slot, row_key) for row_key in sorted(found)}
 
     def _note_ingested(self, row_keys: Iterable[bytes], in_haste: bool) -> None:
         """Notes that the engine will get ingested rows. These bypass the cache, so a key that memory lacks may now exist on
@@ -521,11 +457,8 @@ class Store(Records, StoreLog):
         if self.failed or is_flush_pending:
             return
         removed = (self._removed, self._summaries.shrunk_bytes)
-        missing_bytes = compaction_bytes - space.free_bytes
         unflushed_max = max(UNFLUSHED_ROOM_SHARE * space.room_bytes, UNFLUSHED_RESERVE_SHARE * space.reserve_bytes)
-        room_bytes = 0 if level == FULL else space.room_bytes
-        is_pressing = level != AMPLE or self._reclaimer.has_failed
-        if is_pressing and self._purge is None and self._reclaimer.is_urgent(*removed, room_bytes, missing_bytes):
+        if self._purges.running is None and self._reclaimer.is_urgent(*removed, space, level, compaction_bytes):
             self._begin_reclaiming()
         elif max(self.log_bytes, self.flush_bytes) > unflushed_max:
             self.end_segment()
@@ -539,14 +472,7 @@ class Store(Records, StoreLog):
         becomes true if this growth exceeds a limit, provided that a compaction is running or has room to run. A compaction
         needs `compaction_bytes` of free space.
         """
-        stored_bytes = self._engine.table_bytes + self.flush_bytes
-        if not refuses_growth:
-            self._stored_at_refusal = stored_bytes
-        grown = stored_bytes - max(self._stored_at_refusal, self._reclaimer.table_bytes_after)
-        # Less the part that `make_room` leaves unflushed, this limit is still enough to begin a pass.
-        grown_max = max(2 * DISK_BYTES_MIN, REWRITES_RESERVE_SHARE * space.reserve_bytes)
-        will_compact = self._reclaimer.is_running or space.free_bytes >= compaction_bytes
-        self.is_paced = will_compact and grown > grown_max
+        self.is_paced = self._reclaimer.must_pace(self.flush_bytes, space, compaction_bytes, refuses_growth)
 
     @property
     def has_large_records(self) -> bool:
@@ -623,7 +549,7 @@ class Store(Records, StoreLog):
         """Returns whether any background work is under way that needs further calls of `background`."""
         is_settling = self._summaries.is_behind or not self._catch_up.is_done
         is_reading = self._scrub.is_running or self._page_scrub.is_running or self.memory.is_busy
-        is_writing = self._flush or self._purge or self._checkpoints.waiting or self._reclaimer.is_running
+        is_writing = self._flush or self._purges.running or self._checkpoints.waiting or self._reclaimer.is_running
         is_writing = is_writing or self._drops.is_active
         return bool(is_settling or is_reading or is_writing or self.losses.is_preparing or self._cache.is_shrinking)
 
@@ -641,7 +567,7 @@ class Store(Records, StoreLog):
             self._collections.judge_faults()
             self.losses.step(self.is_flushing)
             self._report_overload()
-            self._resize_caches()
+            self._cache_shares.resize_caches()
             if self._catch_up.is_done and not self._drops.is_emptying:
                 self._scrub.step()
                 self._page_scrub.step()
@@ -652,9 +578,9 @@ class Store(Records, StoreLog):
             while self._drops.step():
                 if self._clock_ms() >= deadline_ms:
                     return True
-            if self._purge is None:
+            if self._purges.running is None:
                 self._reclaim()
-            elif self._purge_some(self._purge, deadline_ms):
+            elif self._purges.advance(deadline_ms):
                 return True
             if not self._is_flush_due():
                 return self._summaries.unsettled > UNSETTLED_MAX and not self._settle_until(deadline_ms, UNSETTLED_MAX)
@@ -667,7 +593,7 @@ class Store(Records, StoreLog):
                 return False
             flush = self._freeze()
         if flush.failed:
-            if self._purge is not None and self._purge_some(self._purge, deadline_ms):  # it may make the room
+            if self._purges.running is not None and self._purges.advance(deadline_ms):  # it may make the room
                 return True
             if self._clock_ms() < self._flush_retry_ms:
                 return False
@@ -784,39 +710,24 @@ class Store(Records, StoreLog):
         self._has_older = self._walks.on_disk = True
         self._frozen_bytes = self.memtable_bytes
         self._memtable_bytes = self._memtable_records = self._collection_bytes = 0
-        taken = self._taken_slots
-        self._taken_slots = set()
-        paged = self._summaries.paged
-        self._summaries.paged = {}
-        self._has_flushed_pages = bool(paged)
-        stagings = self._stagings
+        frozen = FrozenMemtable(
+            tables=self._frozen,
+            log_offset=self.log_offset,
+            frozen_ms=self._frozen_ms,
+            summaries=lambda: chain(summaries.runs(), filter(None, [dropped])),
+            ingested=self._ingested.freeze(),
+            stagings=self._stagings,
+            paged=self._summaries.paged,
+            damaged=self._collections.freeze(self._frozen),
+            uncached=self._taken_slots,
+        )
         self._stagings = []
-        pages = PageFlush(
-            self._frozen,
-            paged,
-            self._collections.freeze(self._frozen),
-            stagings,
-            self._engine.pages,
-            self._free_list,
-            self.log_offset,
-            self._frozen_ms,
-            self.writes_pages,
-            partial(self._shrink, int(self._memtable_bytes_max * REVISIONS_SHARE) // max(1, len(paged))),
-        )
-        ingested = self._ingested.freeze()
-        pages.add_ingested(ingested.pages)
-        self._flush = Flush(
-            self._frozen,
-            ingested,
-            lambda: chain(summaries.runs(), filter(None, [dropped])),
-            pages,
-            self.log_offset,
-            self._engine,
-            self._worker,
-            self._cache,
-            taken,
-            partial(self._flushed, pages.lost),
-        )
+        self._summaries.paged = {}
+        self._taken_slots = set()
+        self._has_flushed_pages = bool(frozen.paged)
+        shrink = partial(self._shrink, int(self._memtable_bytes_max * REVISIONS_SHARE) // max(1, len(frozen.paged)))
+        pages = PageFlush(frozen, self._engine.pages, self._free_list, self.writes_pages, shrink)
+        self._flush = Flush(frozen, pages, self._engine, self._worker, self._cache, partial(self._flushed, pages.lost))
         return self._flush
 
     def _staged_slots(self) -> set[int]:
@@ -856,25 +767,19 @@ class Store(Records, StoreLog):
             self._flush_retry_ms = self._clock_ms() + RETRY_MS
             self._checkpoints.fail(error)
             self._drops.end_reclaiming(False)
-            if isinstance(error, EngineStopped):
-                self._engine_stopped(error)
-            elif not (isinstance(error, FlushFailed) and error.is_damage):
-                self.conditions.set(
-                    "flush_failed",
-                    f"what is in memory cannot be flushed to disk: {error}",
-                    "free some space, repair the disk, or raise 'ulimit -n'; it is tried again. "
-                    "Writes are refused once memory is full",
-                )
+            is_damage = isinstance(error, FlushFailed) and error.is_damage
+            if isinstance(error, EngineStopped) or not is_damage:
+                self._report.flush_failed(error)
             elif not self._engine.damage.tables:  # else a salvage comes before the next try
                 self._engine.damage.incurable = str(error)
             return
-        self.conditions.clear("flush_failed")
+        self._report.flush_succeeded()
         self._frozen_bytes = 0  # The offset of the engine rises earlier, before the B-tree has its rows.
         self._reads.flushes += 1
         self._summaries.flushed()
         self._log.cut(self._engine.log_offset)
         self._checkpoints.end_flush()
-        self._share_cache()
+        self._cache_shares.lend()
         self._ingested.flushed()
 
     def _report_overload(self) -> None:
@@ -889,37 +794,10 @@ class Store(Records, StoreLog):
         """
         is_stuck = self._flush is not None and (self._flush.failed or self._clock_ms() > self._frozen_ms + STUCK_MS)
         self._has_piled_pages = is_stuck and self._collection_bytes > 3 * self._memtable_bytes_max + UNDER_WAY_BYTES
-        if not self.overloaded or self.is_paced:
-            if self._overloaded_ms is not None:
-                self._overloaded_ms = None
-                self.conditions.clear("memtable_full")
-            return
-        if self._overloaded_ms is None:
-            self._overloaded_ms = self._clock_ms()
-        if self.flush_fails or self._clock_ms() - self._overloaded_ms >= OVERLOADED_MS:
-            self.conditions.set(
-                "memtable_full",
-                "this node refuses writes, because its memory is full of writes that are not flushed",
-                "fix its other conditions, or look for other load on its disk; it goes on by itself after the next flush",
-                severe=True,
-            )
-
-    def _share_cache(self) -> None:
-        """Divides the cache's memory between the summaries, the engine's Bloom filters and indexes, and the cached records.
-
-        Filters and indexes have priority over records, because they save a disk read with a few bytes, whereas a cached
-        record needs hundreds.
-        """
-        spare = int(self._cache_bytes_max * LENT_CACHE_SHARE)
-        summaries = min(spare, max(0, self._summaries.memory_bytes - SUMMARY_BYTES))
-        self._record_bytes_max = self._cache_bytes_max - summaries - self._engine.take_memory(spare - summaries)
-
-    def _resize_caches(self) -> None:
-        pages = self._engine.pages.cache
-        both = self._record_bytes_max
-        both -= min(self._summaries.remains.size_bytes, int(both * REMAINS_SHARE))
-        pages.resize(max(int(both * PAGES_SHARE), both - self._cache.bytes))
-        self._cache.resize(both - min(pages.bytes, int(both * PAGES_SHARE)))
+        if self.overloaded and not self.is_paced:
+            self._report.overloaded(self.flush_fails)
+        else:
+            self._report.not_overloaded()
 
     def _reclaim(self) -> None:
         removed = self._removed, self._summaries.shrunk_bytes
@@ -946,23 +824,20 @@ class Store(Records, StoreLog):
         else:
             then(error)
 
-    def _purge_some(self, purge: Purge, deadline_ms: float) -> bool:
-        """Advances the purge until the deadline. Returns whether memory still has rows to purge; no flush may run while it
-        has.
-
-        Once memory is purged, a call only gives a worker the next job that removes rows from the engine.
-        """
-        while purge.step():
-            self._walks.forget_indexes()
-            if self._clock_ms() >= deadline_ms:
-                return True
-        purge.submit()
-        if purge.ended:
-            self._purge = None
-            if not self._is_purge_due:
-                self._summaries.void = VoidRows()
-            self.conditions.clear("space_kept")
-        return False
+    def _begin_purge(self, void: Ranges) -> Purge:
+        self._ingested.drop(void_test(void))
+        self._background_offset = 0
+        return Purge(
+            self.layers,
+            self._cache,
+            self._engine,
+            self._worker,
+            self._summaries.void,
+            void,
+            self._memory_purged,
+            self._report.space_kept,
+            self._clock_ms,
+        )
 
     def _memory_purged(self) -> None:
         """Recounts the memtable after a purge, and requests a flush if the log is long or the disk is nearly full.
@@ -976,24 +851,12 @@ class Store(Records, StoreLog):
                 self._log.end_segment()
                 self._flush_due = True
 
-    def _engine_stopped(self, error: EngineStopped) -> None:
-        if all(each.name != "engine_stopped" for each in self.conditions.all()):  # The first error has the cause.
-            self.conditions.set("engine_stopped", str(error), "mend the cause, then start this node again", severe=True)
-
-    def _space_kept(self, error: BaseException) -> None:
-        if isinstance(error, EngineStopped):
-            self._engine_stopped(error)
-            return
-        self.conditions.set(
-            "space_kept",
-            f"the space of removed records cannot be given back: {error}",
-            "free some space, or repair the disk; it is tried again by itself",
-        )
-
     def _space_returned(self) -> None:
         self._flush_due |= self._drops.end_reclaiming(True)
-        if self._purge is None:  # Otherwise the failure may be that of the purge, whose end clears the condition.
-            self.conditions.clear("space_kept")
+        if (
+            self._purges.running is None
+        ):  # Otherwise the failure may be that of the purge, whose end clears the condition.
+            self._report.space_returned()
 
 
 def _record_count(chunk: bytes) -> int:

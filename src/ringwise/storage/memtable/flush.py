@@ -18,7 +18,7 @@ not push out what clients read. A flush that fails can be tried again, even if t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import partial
 from heapq import merge
 from itertools import compress, islice
@@ -31,10 +31,10 @@ from ringwise.core.data.merging.versions import max_stamp
 from ringwise.core.data.plain_records import are_plain, greatest_stamp
 from ringwise.core.data.record import Indexed
 from ringwise.core.data.row_batch import merged_runs
-from ringwise.storage.bulk.ingested import IngestedRows
 from ringwise.storage.engine import Engine, FlushWriter, Pairs, Worker
 from ringwise.storage.errors import FlushFailed, ReadFailed
 from ringwise.storage.memtable.cache import RecordCache
+from ringwise.storage.memtable.frozen import FrozenMemtable
 from ringwise.storage.pages.flush import PageFlush
 
 RUN_RECORDS = 64  # Each takes 2 to 10 µs, so a slice of a millisecond ends in time on a slow processor, too.
@@ -53,15 +53,11 @@ class Flush:
 
     def __init__(
         self,
-        tables: list[dict[bytes, bytes]],
-        ingested: IngestedRows,
-        summaries: Callable[[], Iterator[Pairs]],
+        frozen: FrozenMemtable,
         pages: PageFlush,
-        log_offset: int,
         engine: Engine,
         worker: Worker,
         cache: RecordCache,
-        uncached: Collection[int],
         on_flushed: Callable[[BaseException | None], None],
     ) -> None:
         """Prepares the flush of `tables`, the memtable's dictionaries for the slots, which must not change any more.
@@ -69,16 +65,16 @@ class Flush:
         The flush adds no keys of the `uncached` slots to the cache. `on_flushed` gets None once the engine has the records,
         or gets the error if the flush fails.
         """
-        self._tables = tables
-        self._ingested = ingested
+        self._tables = frozen.tables
+        self._ingested = frozen.ingested
         self.emptied: list[dict[bytes, bytes]] = []  # the empty tables, once the flush is complete
-        self._summaries = summaries
+        self._summaries = frozen.summaries
         self._pages = pages
-        self._log_offset = log_offset
-        self._stamp = max(engine.stamp, ingested.stamp)
+        self._log_offset = frozen.log_offset
+        self._stamp = max(engine.stamp, frozen.ingested.stamp)
         self._worker = worker
         self._cache = cache
-        self.uncached = uncached
+        self.uncached = frozen.uncached
         self._on_flushed = on_flushed
         self._engine = engine
         self._writer: FlushWriter | None = None

@@ -130,6 +130,7 @@ class Records:
         self.fold = summaries.fold
         self.settle = summaries.settle
         self.counts = summaries.counts
+        self.sizes_of = summaries.sizes_of
         self.set_memory_buckets = self.memory.set_buckets
         self._expiries: Expiries | None = None
         self._written_slots = summaries.written_slots
@@ -343,6 +344,16 @@ class Records:
         slot.
         """
         return self._summaries.mended
+
+    @property
+    def live_bytes(self) -> int:
+        """Returns an estimate of the size of the records in all live buckets."""
+        return sum(size for _, size in self.sizes_of(self._summaries.live).values())
+
+    def settled_bytes(self) -> dict[bytes, int]:
+        """Returns the size of each live bucket by prefix, without the latest writes. Unlike `sizes_of`, it is always quick."""
+        counts = {prefix: self._summaries.counts(prefix, b"") for prefix in self._summaries.live}
+        return {prefix: each.size_bytes for prefix, each in counts.items() if each is not None}
 
     def counts_by_slot(self, bucket: bytes) -> tuple[Mapping[int, int], dict[int, int]]:
         """Returns two mappings that describe a bucket, each by slot.
@@ -587,6 +598,18 @@ class Records:
         """
         record = self.tables[slot].get(row_key)
         return self._find_older(slot, row_key) if record is None else record
+
+    def _in_memory(self, slot: int, row_keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
+        """Returns the record of each of these row keys that has an entry in memory, by row key. All rows are of one slot.
+
+        The record is b"" for a row that is known to be absent, and None for a damaged row.
+        """
+        found = self._cache.entries_among(slot, row_keys) | self._ingested.rows_among(slot, row_keys)
+        for table in filter(None, (layer[slot] for layer in self.layers())):
+            found.update(filter(table.__contains__, row_keys))
+        if self._lost:
+            found.update(row_key for row_key in row_keys if storage_key(slot, row_key) in self._lost)
+        return {row_key: self._peek(slot, row_key) for row_key in sorted(found)}
 
     def _older_of(self, slot: int, row_key: bytes, base: bytes | None) -> bytes:
         """Returns the record that a `put` replaces when the memtable lacks the row, or b"" if memory has no such record.

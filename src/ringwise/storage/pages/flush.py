@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from heapq import merge
 from itertools import chain, groupby, repeat
-from typing import NamedTuple
 
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
-from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.keys import is_page, may_have_pages, storage_key
 from ringwise.core.data.record import memory_size_of
-from ringwise.storage.bulk.ingested import IngestedPages
 from ringwise.storage.engine import Pairs
+from ringwise.storage.memtable.frozen import FrozenMemtable
 from ringwise.storage.pages.free_list import FreeList, NextFreeList
 from ringwise.storage.pages.page_set import PageSet
 from ringwise.storage.pages.reader import LOST, PageReader, row_of_page, snapshot_in
@@ -23,14 +21,6 @@ from ringwise.storage.pages.writer import CollectionWriter, StagingWriter, as_on
 RUN_PAGES = 8  # These take a fraction of a slice.
 PREPARED_ON_LOOP = 512 * 1024  # So many bytes of changed pages take about a millisecond.
 CACHED_AT_ONCE = 64  # pages: a fraction of a millisecond
-
-
-class Staging(NamedTuple):
-    """A request to store the pages of a collection that is still being built, and that no head names yet."""
-
-    key: bytes  # the storage key of its head
-    trees: Sequence[Tree]
-    then: Callable[[list[Tree] | BaseException], None]
 
 
 class PageFlush:
@@ -43,14 +33,9 @@ class PageFlush:
 
     def __init__(
         self,
-        tables: list[dict[bytes, bytes]],
-        paged: Mapping[bytes, int],
-        damaged: Mapping[bytes, int],
-        stagings: list[Staging],
+        frozen: FrozenMemtable,
         reader: PageReader,
         free_list: FreeList,
-        log_offset: int,
-        now_ms: float,
         may_page: bool,
         on_stored: Callable[[int, bytes], None],
     ) -> None:
@@ -61,26 +46,20 @@ class PageFlush:
         called with the slot and the row key of each collection whose pages are stored.
         """
         self._on_stored = on_stored
-        self._tables = tables
+        self._tables = frozen.tables
         self._reader = reader
-        self._free_list = NextFreeList(free_list, now_ms)
-        self._log_offset = log_offset
+        self._free_list = NextFreeList(free_list, frozen.frozen_ms)
+        self._log_offset = frozen.log_offset
         self._may_page = may_page
-        self._unprepared = {**paged, **damaged}
-        self._damaged = damaged
+        self._unprepared = {**frozen.paged, **frozen.damaged}
+        self._damaged = frozen.damaged
         self._writers: dict[bytes, tuple[int, bytes, CollectionWriter]] = {}  # by storage key; with slot and row key
-        self._stagings = stagings
+        self._stagings = frozen.stagings
         self._staged: list[StagingWriter | PageUnreadable] = []  # the result of each staging, in their order
         self._lost_before = frozenset(reader.lost)  # storage keys of lost records, which the tables lack
         self.lost: list[tuple[int, bytes]] = []  # (slot, row key) of the records that have needed a damaged page
-
-    def add_ingested(self, pages: Iterable[IngestedPages]) -> None:
-        """Puts pages that another node has sent in bulk on the free list. This flush writes them, but no head leads to them
-        yet.
-
-        The flush that stores their head takes them off the list.
-        """
-        for prefix, numbers, fork in pages:
+        # No head leads to ingested pages yet. The flush that stores their head takes them off the free list.
+        for prefix, numbers, fork in frozen.ingested.pages:
             self._free_list.add(prefix, PageSet.of_range(numbers), fork)
             self._free_list.renew(prefix)
 
