@@ -22,6 +22,7 @@ from ringwise.storage.errors import BackupUnusable
 from ringwise.storage.integrity.contents import bucket_of
 from ringwise.storage.integrity.manifest import manifest_in, tables_in, without_tables
 from ringwise.storage.integrity.verification import BLOCK_CACHE_BYTES, PAGE_CACHE_BYTES, open_to_read
+from ringwise.storage.key_ranges import behind
 
 _OWN_KEYS = b"\xff"  # The keys that RocksDB needs to open begin with this byte (lsm.py).
 _TABLE = ".sst"
@@ -74,7 +75,7 @@ class EngineFiles:
         of_lsm = [each for each in sections if not is_btree_row(bucket_of(each))]
         tables = self._overlapping(_OWN_KEYS, _OWN_KEYS * 2)
         if of_lsm:
-            tables += self._overlapping(min(of_lsm), (int.from_bytes(max(of_lsm)) + 1).to_bytes(len(of_lsm[0])))
+            tables += self._overlapping(min(of_lsm), behind(max(of_lsm)))
         btree = self._btree if len(of_lsm) < len(sections) else []
         return {*self._always, *map(self._path_of, tables), *btree}
 

@@ -27,8 +27,9 @@ from ringwise.storage.backups.backup import Backup, Manifest, Snapshot
 from ringwise.storage.backups.reader import EVERY_SLOT, BackupReader, Unsettled, sources_of
 from ringwise.storage.engine import Engine, Pairs
 from ringwise.storage.errors import ReadFailed, StorageError
-from ringwise.storage.integrity.contents import ENTRY, SECTION_BYTES, bucket_of
+from ringwise.storage.integrity.contents import ENTRY, bucket_of
 from ringwise.storage.integrity.verification import PAGE_BYTES, PAGE_CACHE_BYTES, PAGE_ROWS_MAX
+from ringwise.storage.key_ranges import behind
 from ringwise.storage.pages.reader import PageReader
 
 CACHE_KIB = 16 * 1024  # Fetched rows stay in memory up to this size.
@@ -88,7 +89,7 @@ class OpenSnapshot(_Rows):
         room_bytes = bytes_max
         for section in sections:
             start = max(start, section)
-            end = (int.from_bytes(section) + 1).to_bytes(SECTION_BYTES)
+            end = behind(section)
             while start < end and (rows := self.scan(start, end, PAGE_ROWS_MAX)):
                 for key, record in rows:
                     if room_bytes <= 0 or (batch.keys and len(record) > bytes_max):

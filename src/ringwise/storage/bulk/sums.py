@@ -21,6 +21,7 @@ from ringwise.core.data.record import CHECKSUM, is_ordinary_state
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.local import counts
 from ringwise.core.repair.merkle_tree import LEAF_BITS, LEAVES
+from ringwise.storage.key_ranges import behind
 from ringwise.storage.summaries.bucket import SlotSummary
 
 _HASH_AT = 2 + BUCKET_BYTES
@@ -70,7 +71,7 @@ def groups_of(keys: list[bytes], records: list[bytes]) -> Iterator[Group]:
     first = 0
     while first < len(keys):
         group = keys[first][:_HASH_AT]
-        end = bisect_left(keys, (int.from_bytes(group) + 1).to_bytes(_HASH_AT), first)
+        end = bisect_left(keys, behind(group), first)
         prefix = group[2:]
         own_keys = keys[first:end]
         row_keys = list(map(prefix.__add__, map(_rest_in, own_keys)))

@@ -169,21 +169,13 @@ class LsmEngine:
         # These are such ranges of dropped slots. None may be lost before its flush, and none repeated after it (T4).
         self._dropped_slots: list[tuple[bytes, bytes]] = []
         # `btree_offset` is that of the last flush with rows for the B-tree (engines.py).
-        self._log_offset, self._stamp, self.btree_offset = self._read_meta()
+        self.log_offset, self.stamp, self.btree_offset = self._read_meta()
         self.sizes = RecordSizes()
         with suppress(ReadFailed):  # reads fill the table again
             self.sizes = RecordSizes(*self.get_many([_SIZES_KEY]))
         self._flushes = 0
         if not read_only:
             self._start_compactions()
-
-    @property
-    def log_offset(self) -> int:
-        return self._log_offset
-
-    @property
-    def stamp(self) -> int:
-        return self._stamp
 
     def unfinished(self) -> list[tuple[bytes, bytes]]:
         return []
@@ -370,7 +362,7 @@ class LsmEngine:
         options.set_disable_auto_compactions(True)
 
         def meta(lost: list[LostRange]) -> dict[bytes, bytes]:
-            return self.meta_rows(self._log_offset, self._stamp, self.btree_offset, lost)
+            return self.meta_rows(self.log_offset, self.stamp, self.btree_offset, lost)
 
         def install() -> None:
             self.damage.add_lost(salvage.lost)
@@ -396,7 +388,7 @@ class LsmEngine:
         The node rebuilds its Merkle trees, key counts and expiry index at its next start. Raises FlushFailed.
         """
         self.damage.set_lost([ALL_SUMMARIES])
-        self.flush().finish(self._log_offset, self._stamp)
+        self.flush().finish(self.log_offset, self.stamp)
 
     def empty(self) -> bool:
         try:
@@ -444,7 +436,7 @@ class LsmEngine:
                     self.kept_files += files
                     self._must_reopen = True
                 raise
-            self._log_offset, self._stamp, self.btree_offset = log_offset, stamp, btree_offset
+            self.log_offset, self.stamp, self.btree_offset = log_offset, stamp, btree_offset
             self._compact_if_room()
 
     def write(self, batch: WriteBatch, log_offset: int, stamp: int, btree_offset: int) -> None:
@@ -457,7 +449,7 @@ class LsmEngine:
         with self._lock, self._noting_failure():
             self._db.write(batch, self._unlogged)
             self._db.flush()
-            self._log_offset, self._stamp, self.btree_offset = log_offset, stamp, btree_offset
+            self.log_offset, self.stamp, self.btree_offset = log_offset, stamp, btree_offset
             self._compact_if_room()
 
     def meta_rows(
@@ -603,7 +595,7 @@ class LsmEngine:
             self._must_reopen = False
             with self._noting_failure():
                 if meta := self._db.get(_META_KEY):
-                    self._log_offset, self._stamp, self.btree_offset = self._decode_meta(meta)
+                    self.log_offset, self.stamp, self.btree_offset = self._decode_meta(meta)
 
     @contextmanager
     def _noting_failure(self) -> Iterator[None]:

@@ -33,7 +33,7 @@ from ringwise.storage.engine import Worker
 from ringwise.storage.engines.compression import Compressor, train
 from ringwise.storage.memtable.cache import SHARDS, RecordCache
 from ringwise.storage.memtable.cold_reads import ColdReads
-from ringwise.storage.walks.walk import Rows, Walks
+from ringwise.storage.walks.walk import Rows, Walk, Walks
 
 ENTRY_BYTES = 290  # what CPython spends on an entry, beside the bytes of its key and its record
 CANDIDATES = 10  # for one eviction; Redis's `maxmemory-samples` for "very close to true LRU"
@@ -243,7 +243,9 @@ class MemoryEngine:
             bucket = self.buckets[prefix := self._to_load[-1]]
             self._loading = 1
             listed = partial(self._load_page, bucket)
-            if not self._walks.rows({prefix}, bucket.loaded_upto, POSITIONS_END, LOAD_ROWS, b"", listed, False):
+            if not self._walks.add(
+                Walk({prefix}, bucket.loaded_upto, POSITIONS_END, LOAD_ROWS, b"", listed, removed=False)
+            ):
                 self._loading = 0
 
     def _load_page(self, bucket: MemoryBucket, rows: Rows | None, upto: int) -> None:

@@ -14,6 +14,7 @@ from itertools import groupby
 from struct import Struct
 
 from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.storage.key_ranges import behind
 
 SECTION_BYTES = 2 + BUCKET_BYTES  # with which its storage keys begin
 ENTRY = Struct(f">{SECTION_BYTES}sQ")
@@ -44,4 +45,4 @@ def key_ranges(sections: Iterable[bytes], wanted: Container[bytes]) -> list[tupl
     sections in ascending order. Wanted sections that are neighbours there share one range, which saves seeks.
     """
     runs = [list(run) for is_wanted, run in groupby(sections, wanted.__contains__) if is_wanted]
-    return [(run[0], (int.from_bytes(run[-1]) + 1).to_bytes(SECTION_BYTES)) for run in runs]
+    return [(run[0], behind(run[-1])) for run in runs]

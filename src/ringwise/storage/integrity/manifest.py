@@ -8,12 +8,14 @@ The manifest is a log of *edits*. The formats are those of RocksDB's db/log_form
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from io import BytesIO
 from pathlib import Path
 from string import ascii_uppercase, digits
 from struct import Struct
 from typing import NamedTuple
+
+import anycrc  # type: ignore[import-untyped]
 
 from ringwise.storage.engines.levels import Table
 from ringwise.storage.errors import EngineDamaged
@@ -30,7 +32,7 @@ _END_OF_FIELDS, _UNIQUE_ID, _EPOCH = 1, 12, 13  # These are tags of the fields o
 _SESSION_DIGITS, _SESSION_BITS = 12, 62  # So many digits of base 36 end a session ID, and have so many bits of it.
 _UNPARSABLE = ValueError, KeyError, OverflowError, RecursionError
 _KEY_TRAILER_BYTES = 8  # RocksDB appends a sequence number and a type to each key.
-_CASTAGNOLI = 0x82F63B78  # the polynomial of CRC-32C
+_crc32c: Callable[[bytes], int] = anycrc.Model("CRC32C").calc
 _MASK_DELTA = 0xA282EAD8
 _U32 = 0xFFFFFFFF
 
@@ -234,10 +236,5 @@ def _checksum(data: bytes) -> int:
 
     The function works bit by bit, without a lookup table, because its callers pass only a few bytes.
     """
-    crc = _U32
-    for byte in data:
-        crc ^= byte
-        for _ in range(8):
-            crc = crc >> 1 ^ (_CASTAGNOLI if crc & 1 else 0)
-    crc ^= _U32
+    crc = _crc32c(data)
     return ((crc >> 15 | crc << 17) + _MASK_DELTA) & _U32

@@ -20,6 +20,7 @@ from ringwise.storage.engine import SUMMARY_KEYS, Engine
 from ringwise.storage.engines.engines import Engines
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.integrity.contents import ENTRY, SECTION_BYTES
+from ringwise.storage.key_ranges import rows_between
 from ringwise.storage.pages.reader import snapshot_in
 
 PAGE_ROWS_MAX = 256  # a millisecond, during which a thread may keep the interpreter lock from the event loop
@@ -159,12 +160,7 @@ def count_summaries(engine: Engine) -> int:
 
     Raises ReadFailed.
     """
-    count = 0
-    start = SUMMARY_KEYS
-    while page := engine.summaries(start, b"\xff", PAGE_ROWS_MAX):
-        count = count + len(page)
-        start = page[-1][0] + b"\0"
-    return count
+    return sum(1 for _ in rows_between(engine.summaries, SUMMARY_KEYS, b"\xff", PAGE_ROWS_MAX))
 
 
 def _name_of(row_key: bytes) -> str:

@@ -29,6 +29,7 @@ from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.storage.engine import Engine, Worker
+from ringwise.storage.key_ranges import behind
 from ringwise.storage.memtable.cache import RecordCache
 
 RUN_ROWS = 4096  # a fraction of a millisecond
@@ -57,7 +58,7 @@ def void_test(ranges: Ranges) -> Callable[[bytes], bool]:
 
 def range_of(prefix: bytes) -> tuple[bytes, bytes]:
     """Returns the range (low, high) that contains only this bucket prefix."""
-    return prefix, (int.from_bytes(prefix) + 1).to_bytes(BUCKET_BYTES)
+    return prefix, behind(prefix)
 
 
 def without(ranges: Ranges, prefixes: Iterable[bytes]) -> Ranges:

@@ -50,7 +50,7 @@ from ringwise.storage.summaries.listings import Listings
 from ringwise.storage.summaries.summaries import Summaries
 from ringwise.storage.walks.record_page import RecordPage
 from ringwise.storage.walks.record_search import JudgedPage, Select, checksum_if, search
-from ringwise.storage.walks.walk import Walks
+from ringwise.storage.walks.walk import Walk, Walks
 
 NEW_BUCKETS_MAX = 64  # whose complete slots are known: 20 KB each
 JUDGED_BYTES = 4 * 1024 * 1024  # that a page of a scan reads from the disk
@@ -331,7 +331,9 @@ class Records:
         def listed(rows: list[tuple[int, bytes]] | None, upto: int) -> None:
             then(None if rows is None else sorted({(position, key_of(row_key)) for position, row_key in rows}), upto)
 
-        return self._walks.rows({bucket}, start, end, limit, self._summaries.occupied(bucket), listed, removed=False)
+        return self._walks.add(
+            Walk({bucket}, start, end, limit, self._summaries.occupied(bucket), listed, removed=False)
+        )
 
     @property
     def tree(self) -> MerkleTree:
@@ -393,7 +395,8 @@ class Records:
         `then` gets the (row key, checksum) pairs, and the position below which they are complete. Returns False if too many
         walks are waiting.
         """
-        return self._search(set(self._memory_buckets), start, end, limit, wanted, checksum_if(bool), then)
+        search_page = self._searcher(checksum_if(bool), inf, then)
+        return self._walks.add(Walk(set(self._memory_buckets), start, end, limit, wanted, search_page, removed=False))
 
     def search(
         self,
@@ -410,7 +413,8 @@ class Records:
         `then` gets the (row key, checksum) pair of each record for which `accepts` is true, and the position that the search
         has reached.
         """
-        return self._search(self._summaries.live, start, end, limit, wanted, checksum_if(accepts), then)
+        search_page = self._searcher(checksum_if(accepts), inf, then)
+        return self._walks.add(Walk(self._summaries.live, start, end, limit, wanted, search_page, removed=False))
 
     def read_range(
         self, start: int, end: int, limit: int, wanted: bytes, bytes_max: int, then: DigestsCallback
@@ -422,7 +426,9 @@ class Records:
         only the checksum. Returns False if too many walks are waiting.
         """
         page = RecordPage(bytes_max)
-        return self._walks.rows(self._summaries.live, start, end, limit, wanted, partial(page.end, then), page=page)
+        return self._walks.add(
+            Walk(self._summaries.live, start, end, limit, wanted, partial(page.end, then), page=page)
+        )
 
     def read_rows(self, slots: Sequence[int], start: bytes) -> Iterator[Run] | None:
         """Returns an iterator over the records of these slots, from the engine's key `start` on. A worker has to advance it.
@@ -459,24 +465,16 @@ class Records:
         if self._has_older and not wanted:
             slots = ALL_SLOTS * limit // max(1, (self.counts(bucket, b"") or Counts()).records)
             end = min(end, (start >> POSITION_BITS) + slots + 2 << POSITION_BITS)
-        search_page = partial(search, self.peek_many, self._engine, self._worker, verdict, JUDGED_BYTES, then)
+        search_page = self._searcher(verdict, JUDGED_BYTES, then)
         if bucket in self._memory_buckets:  # the engine has only their snapshots
-            return self._walks.rows({bucket}, start, end, limit, wanted, search_page, removed=False)
+            return self._walks.add(Walk({bucket}, start, end, limit, wanted, search_page, removed=False))
         page = JudgedPage(verdict, JUDGED_BYTES, lambda: self._reads.flushes, search_page, matches)
-        return self._walks.rows({bucket}, start, end, limit, wanted, partial(page.end, then), removed=False, page=page)
+        return self._walks.add(
+            Walk({bucket}, start, end, limit, wanted, partial(page.end, then), removed=False, page=page)
+        )
 
-    def _search(
-        self,
-        buckets: Collection[bytes],
-        start: int,
-        end: int,
-        limit: int,
-        wanted: bytes,
-        select: Select,
-        then: DigestsCallback,
-    ) -> bool:
-        search_page = partial(search, self.peek_many, self._engine, self._worker, select, inf, then)
-        return self._walks.rows(buckets, start, end, limit, wanted, search_page, removed=False)
+    def _searcher(self, select: Select, bytes_max: float, then: DigestsCallback) -> NamesCallback:
+        return partial(search, self.peek_many, self._engine, self._worker, select, bytes_max, then)
 
     @property
     def memory_keys(self) -> int:

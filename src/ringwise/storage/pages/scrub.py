@@ -18,6 +18,7 @@ from ringwise.core.data.keys import POSITION_BITS, behind_pages, first_storage_k
 from ringwise.core.data.record import is_intact
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.errors import ReadFailed
+from ringwise.storage.key_ranges import rows_between
 from ringwise.storage.pages.free_list import FreedPages, FreeList
 from ringwise.storage.pages.page_set import PageSet
 from ringwise.storage.pages.reader import snapshot_in
@@ -128,6 +129,4 @@ class PageScrub:
         return prefixes
 
     def _rows(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        while rows := self._engine.scan(start, end, ROWS_AT_ONCE):
-            yield from rows
-            start = rows[-1][0] + b"\0"
+        return rows_between(self._engine.scan, start, end, ROWS_AT_ONCE)

@@ -28,6 +28,7 @@ from ringwise.core.data.merging.lifetime import NEVER, Lifetime
 from ringwise.core.data.record import UNDECODABLE
 from ringwise.storage.engine import SUMMARY_KEYS, Engine, Pairs, Worker
 from ringwise.storage.errors import ReadFailed
+from ringwise.storage.key_ranges import rows_between
 
 AHEAD_MS = 86_400_000
 AHEAD_IN_CACHES_MS = 600_000  # most keys of a `memory` bucket are evicted before they expire
@@ -234,13 +235,12 @@ class KeyExpiryIndex:
         row_keys: list[bytes] = []
         keys: list[bytes] = []
         rows = min(ROWS_AT_ONCE, limit // ROW_KEYS + 3)
-        while page := self._engine.summaries(start, _key_of(self._kind, _SECOND_MAX) + b"\xff" * 9, rows):
-            for key, value in page:
-                if _second_in(key) > last or len(row_keys) >= limit:
-                    return row_keys, keys, key
-                row_keys += _decode(value)
-                keys.append(key)
-            start = page[-1][0] + b"\0"
+        end = _key_of(self._kind, _SECOND_MAX) + b"\xff" * 9
+        for key, value in rows_between(self._engine.summaries, start, end, rows):
+            if _second_in(key) > last or len(row_keys) >= limit:
+                return row_keys, keys, key
+            row_keys += _decode(value)
+            keys.append(key)
         return row_keys, keys, None
 
     def _add_read(self, then: Callable[[list[bytes]], None], read: Page | BaseException) -> None:

@@ -29,7 +29,7 @@ from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.summaries.bucket import SlotSummary
 from ringwise.storage.summaries.summaries import Summaries, Tables
 from ringwise.storage.walks.part_hashes import PartHashes
-from ringwise.storage.walks.walk import Walks
+from ringwise.storage.walks.walk import Walk, Walks
 
 LISTINGS_MAX = 100  # that wait; each takes some milliseconds
 TRIES_MAX = 8  # flushes are seconds apart
@@ -115,7 +115,7 @@ class Listings:
         """
         live = {prefix for prefix in self._summaries.live if not is_memory_row(prefix)}
         page = PartHashes(start, end, part_bits)
-        return self._walks.rows(live, start, end, limit, b"", partial(page.answer, then), page=page)
+        return self._walks.add(Walk(live, start, end, limit, b"", partial(page.answer, then), page=page))
 
     def records_in(self, slot: int) -> int:
         """Returns the number of records in a slot, over all buckets in the Merkle tree. It uses the store's counts, and reads
@@ -139,9 +139,8 @@ class Listings:
         listing.live = self._summaries.live
         listing.flushes = self._flushes()
         listed = partial(self._read_records, listing)
-        if listing.tries > TRIES_MAX or not self._walks.rows(
-            listing.live, listing.start, listing.end, listing.limit, listing.wanted, listed
-        ):
+        walk = Walk(listing.live, listing.start, listing.end, listing.limit, listing.wanted, listed)
+        if listing.tries > TRIES_MAX or not self._walks.add(walk):
             self._end(listing, None)
 
     def _read_records(self, listing: Listing, names: list[tuple[int, bytes]] | None, upto: int) -> None:

@@ -23,6 +23,7 @@ from ringwise.core.local.counts import PACKED_BYTES
 from ringwise.core.repair.merkle_tree import LEAVES
 from ringwise.storage.engine import SUMMARY_KEYS, Engine, Pairs
 from ringwise.storage.errors import ReadFailed
+from ringwise.storage.key_ranges import rows_between
 from ringwise.storage.summaries import expired
 from ringwise.storage.summaries.bucket import BucketSummary, FrozenBucket, SlotSummary
 from ringwise.storage.summaries.summaries import Summaries
@@ -151,7 +152,4 @@ def _rows(engine: Engine, kind: bytes) -> Iterator[tuple[bytes, bytes]]:
 
     Their keys begin with `kind`, which is followed by the prefix of a bucket.
     """
-    start = kind
-    while page := engine.summaries(start, kind + HINTS.prefix, LOADED_ROWS):
-        start = page[-1][0] + b"\0"
-        yield from page
+    return rows_between(engine.summaries, kind, kind + HINTS.prefix, LOADED_ROWS)

@@ -17,6 +17,7 @@ from xxhash import xxh3_64_intdigest
 from ringwise.core.data.keys import BUCKET_BYTES, HASH_BYTES, KEY_AT, POSITION_BITS, first_storage_key
 from ringwise.core.data.record import CHECKSUM
 from ringwise.core.local.interface import HashesCallback
+from ringwise.storage.key_ranges import behind
 from ringwise.storage.walks.record_page import RecordPage
 
 BYTES_MAX = 4 * 1024 * 1024  # that one page reads from the disk
@@ -65,7 +66,7 @@ class PartHashes(RecordPage):
         while first < len(stored):
             group = stored[first][_GROUP]
             prefix = group[2:]
-            last = bisect_left(stored, (int.from_bytes(group) + 1).to_bytes(len(group)), first + 1)
+            last = bisect_left(stored, behind(group), first + 1)
             keys = stored[first:last]
             terms = [
                 0 if (row_key := prefix + key[_REST]) in newer else hashed(row_key + record[CHECKSUM])

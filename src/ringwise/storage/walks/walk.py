@@ -45,6 +45,7 @@ from ringwise.storage.bulk.ingested import IngestedLayers
 from ringwise.storage.bulk.wanted_rows import KeyIterator
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.errors import ReadFailed
+from ringwise.storage.key_ranges import behind
 from ringwise.storage.memtable.dropped_rows import DroppedRows
 from ringwise.storage.walks.part_hashes import PartHashes
 from ringwise.storage.walks.record_page import RecordPage
@@ -67,15 +68,21 @@ _GROUP_SHIFT = POSITION_BITS - INDEX_BITS  # a position in its slot without thes
 _row_key_in = itemgetter(1)
 
 
-class _Walk(NamedTuple):
-    live: Collection[bytes]
+class Walk(NamedTuple):
+    """A request to list about `limit` rows with start <= position < end."""
+
+    live: Collection[bytes]  # the prefixes of the buckets to list
     start: int
     end: int
     limit: int
-    wanted: bytes
-    then: NamesCallback
-    removed: bool
-    page: RecordPage | None
+    wanted: bytes  # It has a byte for each slot, which is 1 if the slot is listed. Empty means all slots.
+    then: (
+        NamesCallback  # It gets the rows, or None after a failed read, and the position below which they are complete.
+    )
+    removed: bool = True  # The rows that were removed since the last flush are listed, too.
+    page: RecordPage | None = (
+        None  # It collects the records. With `PartHashes`, the range is in one slot, and no row is listed.
+    )
 
 
 class Walks:
@@ -101,43 +108,22 @@ class Walks:
         self._worker = worker
         self._layers = layers  # the tables of memory, by slot
         self.on_disk = on_disk  # whether the engine may have rows
-        self._queue: deque[tuple[_Walk, Rows]] = deque()  # for the engine, with the rows from memory
+        self._queue: deque[tuple[Walk, Rows]] = deque()  # for the engine, with the rows from memory
         self._walking = False
-        self._unindexed: list[_Walk] = []  # These walks wait for the index of a large slot.
+        self._unindexed: list[Walk] = []  # These walks wait for the index of a large slot.
         self._indexes: dict[int, _Index] = {}  # by identity of the table
 
-    def rows(
-        self,
-        live: Collection[bytes],
-        start: int,
-        end: int,
-        limit: int,
-        wanted: bytes,
-        then: NamesCallback,
-        removed: bool = True,
-        page: RecordPage | None = None,
-    ) -> bool:
-        """Begins to list about `limit` rows with start <= position < end. Returns False instead if too many walks are
-        waiting.
-
-        `then` gets the ascending (position, row key) pairs, or None after a failed read, and the position below which the
-        list is complete.
-
-        `live` has the prefixes of the buckets to list. `wanted` has a byte for each slot, which is 1 if the slot is to be
-        listed; b"" means all slots. With `removed`, the list includes the rows that were removed since the last flush.
-
-        If `page` is given, it collects the records of the rows. If it is a `PartHashes`, which only hashes the records, the
-        range has to lie in one slot, and `then` gets an empty list.
-        """
+    def add(self, walk: Walk) -> bool:
+        """Begins the walk, or returns False if too many are waiting."""
         if len(self._queue) + len(self._unindexed) >= WAITING_MAX:
             return False
-        if wanted:
-            first = wanted.find(1, *slots_of_range(start, end))
-            start = max(start, first << POSITION_BITS) if first >= 0 else end
-        if start < end:
-            self._begin(_Walk(live, start, end, limit, wanted, then, removed, page))
+        if walk.wanted:
+            first = walk.wanted.find(1, *slots_of_range(walk.start, walk.end))
+            walk = walk._replace(start=max(walk.start, first << POSITION_BITS) if first >= 0 else walk.end)
+        if walk.start < walk.end:
+            self._begin(walk)
         else:
-            then([], end)
+            walk.then([], walk.end)
         return True
 
     def forget_indexes(self) -> None:
@@ -147,7 +133,7 @@ class Walks:
         """
         self._indexes.clear()
 
-    def _begin(self, walk: _Walk) -> None:
+    def _begin(self, walk: Walk) -> None:
         if self._ingested.has_rows(walk.start, walk.end, walk.wanted):
             self._ingested.after_flush(partial(self._begin, walk))
             return
@@ -168,7 +154,7 @@ class Walks:
 
     # -- memory
 
-    def _records_in_memory(self, walk: _Walk, page: RecordPage) -> tuple[Rows, int]:
+    def _records_in_memory(self, walk: Walk, page: RecordPage) -> tuple[Rows, int]:
         """Lists the walk's rows in the memtables, and gives their records to the collector `page`.
 
         Returns the rows, and the position below which the list is complete. The records are taken now, because a flush may
@@ -182,7 +168,7 @@ class Walks:
                     page.in_memory[row_key] = record
         return rows, upto
 
-    def _unsorted_records(self, walk: _Walk) -> tuple[Table, int]:
+    def _unsorted_records(self, walk: Walk) -> tuple[Table, int]:
         """Returns the records that the memtables have for a walk within one slot, by row key, and a position.
 
         The records include all rows from `walk.start` up to that position. They may also include rows outside the walk's
@@ -198,7 +184,7 @@ class Walks:
             records = table | records
         return records, upto
 
-    def _in_memory(self, walk: _Walk) -> tuple[Rows, int]:
+    def _in_memory(self, walk: Walk) -> tuple[Rows, int]:
         layers = self._layers()
         end = walk.end
         first = walk.start >> POSITION_BITS
@@ -225,7 +211,7 @@ class Walks:
                 break
         return cut(rows, end, walk.limit)
 
-    def _in_large_slot(self, walk: _Walk, slot: int, tables: list[Table]) -> tuple[Rows, int]:
+    def _in_large_slot(self, walk: Walk, slot: int, tables: list[Table]) -> tuple[Rows, int]:
         upto = min(walk.end, (slot + 1) << POSITION_BITS)
         rows: set[tuple[int, bytes]] = set()
         for table in tables:
@@ -238,7 +224,7 @@ class Walks:
         page, upto = cut(sorted(row for row in rows if row[0] < upto), upto, walk.limit)
         return self._without_removed(walk, page), upto
 
-    def _without_removed(self, walk: _Walk, rows: Rows) -> Rows:
+    def _without_removed(self, walk: Walk, rows: Rows) -> Rows:
         if walk.removed:
             return rows
         newest, *frozen = self._layers()
@@ -295,7 +281,7 @@ class Walks:
             walk, rows = self._queue.popleft()
             self._worker.submit(partial(self._read, walk), partial(self._merge, walk, rows, self._dropped.snapshot()))
 
-    def _read(self, walk: _Walk) -> tuple[Rows, int]:
+    def _read(self, walk: Walk) -> tuple[Rows, int]:
         """Lists the walk's rows in the engine, in a worker. Raises ReadFailed.
 
         Returns the rows, and the position below which the list is complete.
@@ -306,7 +292,7 @@ class Walks:
 
     def _merge(
         self,
-        walk: _Walk,
+        walk: Walk,
         in_memory: Rows,
         was_dropped: Callable[[int, bytes], bool] | None,
         on_disk: tuple[Rows, int] | BaseException,
@@ -358,7 +344,7 @@ class _Index:
         for row_key in row_keys:
             groups[position_of(0, key_of(row_key)) >> _GROUP_SHIFT].append(row_key)
 
-    def rows(self, walk: _Walk, slot: int, end: int) -> tuple[Rows, int]:
+    def rows(self, walk: Walk, slot: int, end: int) -> tuple[Rows, int]:
         rows: Rows = []
         for group in self._groups_in(walk.start, end):
             rows += _select(group, walk, slot)
@@ -388,7 +374,7 @@ class _Index:
         return self._groups[first : last + 1]
 
 
-def _select(row_keys: Iterable[bytes], walk: _Walk, slot: int) -> Rows:
+def _select(row_keys: Iterable[bytes], walk: Walk, slot: int) -> Rows:
     """Returns the sorted (position, row key) pairs of those row keys that the request `walk` asks for, by bucket and
     position.
 
@@ -502,10 +488,10 @@ def walk_engine(
         elif position >= upto or ((count >= room or read >= read_max) and position != position_in(found[-1])):
             if position < upto:
                 upto = position_in(found[-1]) + 1
-            keys.seek(_behind(group))
+            keys.seek(behind(group))
         else:
             is_whole = upto >> POSITION_BITS > position >> POSITION_BITS
-            stop = _behind(group) if is_whole else first_storage_key(group[2:], upto)
+            stop = behind(group) if is_whole else first_storage_key(group[2:], upto)
             key = keys.key
             value = keys.value if page else bytes
             step = keys.next
@@ -531,11 +517,6 @@ def walk_engine(
     return cut(rows[: bisect_left(rows, (upto, b""))], upto, limit)
 
 
-def _behind(group: bytes) -> bytes:
-    """Returns the first storage key after the rows of one bucket in one slot. `group` is the prefix that their keys share."""
-    return (int.from_bytes(group, "big") + 1).to_bytes(len(group), "big")
-
-
 def occupied_ranges(
     keys: KeyIterator, void: Sequence[tuple[bytes, bytes]], first: int, slots: bytes = b""
 ) -> list[tuple[bytes, bytes]]:
@@ -558,7 +539,7 @@ def occupied_ranges(
                 break
             keys.seek(following.to_bytes(2) + void[0][0])
         elif at == len(void):
-            keys.seek((int.from_bytes(slot, "big") + 1).to_bytes(2, "big") + void[0][0])
+            keys.seek(behind(slot) + void[0][0])
         elif prefix < void[at][0]:
             keys.seek(slot + void[at][0])
         else:
