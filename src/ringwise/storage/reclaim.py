@@ -103,9 +103,8 @@ class SpaceReclaimer:
             return False
         self._low_look_ms = self._clock_ms() + LOW_LOOK_MS
         size = removed_bytes - self._bytes_before + self._free_list.unused_bytes(self._clock_ms())
-        if (
-            size + self._unreclaimed_bytes < compaction_bytes - space.free_bytes
-        ):  # The pass would fill the disk, and stop the log.
+        missing_bytes = compaction_bytes - space.free_bytes
+        if size + self._unreclaimed_bytes < missing_bytes:  # The pass would fill the disk, and stop the log.
             return False
         if self._has_failed:
             return True

@@ -1,6 +1,7 @@
-"""The store: the records of one node (records.py), their log (store_log.py), and here the flushes and purges between the two.
+"""The store: the records of one node (records.py), their log (store_log.py), and here the flushes between the two.
 
-Slow work runs in the worker, and long work in slices of `background`.
+Slow work runs in the worker, and long work in slices of `background`. That method also drives the purges and drops
+(memtable/), the compactions (reclaim.py), the scrub (summaries/) and the healing (integrity/).
 
 Invariants
 * What the log has above the engine's offset is also in the memtable or the frozen one, at every moment. So no appended write is
@@ -166,8 +167,8 @@ class Store(Records, StoreLog):
         self._has_timed_flushes = self._has_btree = False
         self._frozen_bytes = 0  # This is the size of the memtable that is being flushed.
         self._frozen_ms = clock_ms()
-        self._report = StoreConditions(self.conditions, clock_ms)
-        self._purges = BucketPurges(self._summaries, self._walks, self._report, self._begin_purge, clock_ms)
+        self._reporter = StoreConditions(self.conditions, clock_ms)
+        self._purges = BucketPurges(self._summaries, self._walks, self._reporter, self._begin_purge, clock_ms)
         self.held = self._purges.held
         self.release = self._purges.release
         self._stagings: list[Staging] = []
@@ -176,7 +177,7 @@ class Store(Records, StoreLog):
         replayed = replayed or Fork()
         self._free_list = FreeList(engine, replayed, clock_ms())
         self._reclaimer = SpaceReclaimer(
-            engine, worker, self._free_list, clock_ms, self._report.space_kept, self._space_returned
+            engine, worker, self._free_list, clock_ms, self._reporter.space_kept, self._space_returned
         )
 
         engine.pages.loop_thread = get_ident()
@@ -228,7 +229,7 @@ class Store(Records, StoreLog):
             worker,
             lambda: self.tables,
             self._reads.restart,
-            self._report.space_kept,
+            self._reporter.space_kept,
             clock_ms,
         )
         self._cache_shares.lend()
@@ -769,11 +770,11 @@ class Store(Records, StoreLog):
             self._drops.end_reclaiming(False)
             is_damage = isinstance(error, FlushFailed) and error.is_damage
             if isinstance(error, EngineStopped) or not is_damage:
-                self._report.flush_failed(error)
+                self._reporter.flush_failed(error)
             elif not self._engine.damage.tables:  # else a salvage comes before the next try
                 self._engine.damage.incurable = str(error)
             return
-        self._report.flush_succeeded()
+        self._reporter.flush_succeeded()
         self._frozen_bytes = 0  # The offset of the engine rises earlier, before the B-tree has its rows.
         self._reads.flushes += 1
         self._summaries.flushed()
@@ -795,9 +796,9 @@ class Store(Records, StoreLog):
         is_stuck = self._flush is not None and (self._flush.failed or self._clock_ms() > self._frozen_ms + STUCK_MS)
         self._has_piled_pages = is_stuck and self._collection_bytes > 3 * self._memtable_bytes_max + UNDER_WAY_BYTES
         if self.overloaded and not self.is_paced:
-            self._report.overloaded(self.flush_fails)
+            self._reporter.overloaded(self.flush_fails)
         else:
-            self._report.not_overloaded()
+            self._reporter.not_overloaded()
 
     def _reclaim(self) -> None:
         removed = self._removed, self._summaries.shrunk_bytes
@@ -835,7 +836,7 @@ class Store(Records, StoreLog):
             self._summaries.void,
             void,
             self._memory_purged,
-            self._report.space_kept,
+            self._reporter.space_kept,
             self._clock_ms,
         )
 
@@ -856,7 +857,7 @@ class Store(Records, StoreLog):
         if (
             self._purges.running is None
         ):  # Otherwise the failure may be that of the purge, whose end clears the condition.
-            self._report.space_returned()
+            self._reporter.space_returned()
 
 
 def _record_count(chunk: bytes) -> int:

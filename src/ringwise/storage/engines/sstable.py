@@ -104,9 +104,13 @@ def _read(file: int, begin: int, end: int) -> None:
 @lru_cache(maxsize=64)  # RocksDB keeps these in memory, too
 def _top_level(path: str) -> _Index:
     with _opened(path) as file:
-        footer = os.pread(file, _FOOTER_BYTES, os.fstat(file).st_size - _FOOTER_BYTES)
-        _, at = _extent(footer, 1)  # of the list of other blocks
-        return _read_index(file, *_extent(footer, at)[0])
+        return _read_top_level(file)
+
+
+def _read_top_level(file: int) -> _Index:
+    footer = os.pread(file, _FOOTER_BYTES, os.fstat(file).st_size - _FOOTER_BYTES)
+    _, at = _extent(footer, 1)  # of the list of other blocks
+    return _read_index(file, *_extent(footer, at)[0])
 
 
 def _read_index(file: int, begin: int, end: int) -> _Index:
