@@ -82,7 +82,8 @@ class Cluster(LockstepCluster[Store]):
         self.replies: list[bytes] = []
         super().__init__(document)
         for node in self.nodes:
-            node.hints._load_step = SLOTS  # saves hundreds of turns
+            loader = getattr(node.hints, "loader", node.hints)  # In 0.9.0, the hints load themselves.
+            loader._load_step = SLOTS  # saves hundreds of turns
         # Until then, the changes of large collections are only offered.
         _repeat(self._run_timers, until=lambda: all(node.hints.ready for node in self.nodes))
 

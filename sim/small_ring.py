@@ -24,7 +24,6 @@ def small_ring(own_ranges: int = 0) -> Iterator[None]:
         ("OWN_SLOTS", ring.OWN_SLOTS, SMALL),
         ("ALL_SLOTS", ring.ALL_SLOTS, SMALL * (1 + own_ranges)),
         ("POSITIONS_END", ring.POSITIONS_END, SMALL * (1 + own_ranges) << POSITION_BITS),
-        ("GROUPS", merkle_tree.GROUPS, 1 + own_ranges),
         ("SLOTS_AT_ONCE", slot_moves.SLOTS_AT_ONCE, SMALL // 2),
     )
     with ExitStack() as stack:

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from ringwise.core.data.collections import head, indexed_collection, reconciliation, sifting, tree
-from ringwise.core.repair import hash_responder, range_sync
+from ringwise.core.repair import comparison, hash_responder
 from ringwise.core.transfer import tree_transfer
 
 
@@ -28,7 +28,7 @@ def small_trees(indexed_bytes: int) -> Iterator[None]:
         patch.multiple(reconciliation, FROM_BYTES=indexed_bytes + 400, PARTS=3, FEW=2, ANSWER_BYTES=2_000),
         patch.object(sifting, "FEW_BYTES", 300),
         patch.object(tree_transfer, "LOGGED_BYTES_MAX", 1_500),
-        patch.object(range_sync, "LARGE_SLOT_KEYS", 3),
+        patch.object(comparison, "LARGE_SLOT_KEYS", 3),
         patch.multiple(hash_responder, PARTS_MAX=3, HASHED_KEYS_MAX=2),
     ):
         yield

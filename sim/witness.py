@@ -18,13 +18,12 @@ from math import inf
 
 from ringwise.core.data import record
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.keys import key_of
+from ringwise.core.data.keys import HINTS, key_of
 from ringwise.core.data.merging.reading import is_dead
 from ringwise.core.data.merging.removals import with_removed_members, without_members
 from ringwise.core.data.merging.versions import seen_dots
 from ringwise.core.data.record import Record
 from ringwise.core.data.types.counter import YIELDS, is_session, is_value
-from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.hybrid_clock import stamp_at
 from sim.history import Dot, Vector, Violation
 

@@ -19,6 +19,7 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.data.collections.head import is_head
 from ringwise.core.data.keys import (
     BUCKET_BYTES,
+    HINTS,
     POSITION_BITS,
     is_memory_row,
     key_of,
@@ -33,7 +34,6 @@ from ringwise.core.data.merging.versions import max_stamp
 from ringwise.core.data.record import is_intact
 from ringwise.core.data.row_batch import BatchMaker
 from ringwise.core.errors import Failure, OverLimit, RecordDamaged
-from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.local import counts
 from ringwise.core.local.interface import Backlog, DigestsCallback, Ingested, LogFailed, NamesCallback, RowsUnreadable
 from ringwise.core.repair.merkle_tree import MerkleTree

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from tests.core.nodes import Cluster
 
-from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.handoff.hints import BUCKET
+from ringwise.core.data.keys import HINTS, BucketIncarnation
 from ringwise.core.node import Node
 
 LIVE = BucketIncarnation(0, 1)
@@ -38,4 +37,4 @@ def settle(cluster: Cluster) -> None:
 
 def rows_of_hints(cluster: Cluster, number: int) -> list[bytes]:
     records = cluster.stores[number].records
-    return [row_key for row_key, record in records.items() if row_key.startswith(BUCKET.prefix) and record]
+    return [row_key for row_key, record in records.items() if row_key.startswith(HINTS.prefix) and record]

@@ -158,7 +158,8 @@ class NoFallbacks:
 
 
 class NoHints:
-    waiting = kept = handed_over = sent_again = dropped = unreadable = bytes = 0
+    waiting = kept = handed_over = sent_again = dropped = bytes = 0
+    loader = SimpleNamespace(unreadable=0)
 
     def waiting_for(self) -> dict[NodeId, int]:
         return {}

@@ -68,7 +68,7 @@ def test_a_returning_owner_keeps_them_and_their_later_changes_through_a_crash(he
 
 def test_a_new_owner_gets_more_collections_than_a_donor_prepares_at_once(heads, monkeypatch):
     """Without pages, as in a `memory` bucket, each of them takes a supplement."""
-    monkeypatch.setattr("ringwise.core.repair.range_sync.may_have_pages", lambda _row_key: False)
+    monkeypatch.setattr("ringwise.core.repair.record_fetch.may_have_pages", lambda _row_key: False)
     monkeypatch.setattr("ringwise.core.data.row_batch.may_have_pages", lambda _row_key: False)
     monkeypatch.setattr(collection_sync, "SENT_WHOLE_MAX", 100)
     monkeypatch.setattr("ringwise.core.repair.donor.TRIES_MAX", 0)

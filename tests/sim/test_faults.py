@@ -51,7 +51,7 @@ from ringwise.core.repair import hash_responder, range_sync
 from ringwise.core.repair.bootstrap import Bootstrap
 from ringwise.core.repair.key_exchange import KeyExchange
 from ringwise.core.repair.merkle_tree import MerkleTree
-from ringwise.core.repair.range_sync import RangeSync
+from ringwise.core.repair.record_fetch import RecordFetch
 from ringwise.core.replication import forwarding
 from ringwise.core.replication.forward_receiver import ForwardReceiver
 from ringwise.core.replication.forwarding import ForwardBatch, Forwarding
@@ -535,8 +535,8 @@ def difference_believed_once(patch: Patch) -> None:
     add = KeyExchange.add
     patch.setattr(KeyExchange, "add", lambda self, key: add(self, key._replace(seen_ms=-inf)))
     patch.setattr(KeyExchange, "_is_unchanged", lambda *_: True)
-    fetch = RangeSync.fetch
-    patch.setattr(RangeSync, "fetch", lambda self, batch, **_: fetch(self, batch))
+    fetch = RecordFetch.fetch
+    patch.setattr(RecordFetch, "fetch", lambda self, batch, **_: fetch(self, batch))
 
 
 def parts_hashed_without_memory(patch: Patch) -> None:

@@ -11,7 +11,7 @@ from tests.running.seeds import find_seed
 from tests.sim.planted import violates
 
 from ringwise.core.cluster.machines import Machine
-from ringwise.core.handoff import fallbacks
+from ringwise.core.handoff import failure_domains
 
 CUT_OFF = Scenario(nodes=9, processes=3, hints=True, duration_ms=20_000, faults=("cut host",))
 
@@ -25,7 +25,7 @@ def run_writes(seed):
 @pytest.mark.parametrize(("history", "check"), [(run_writes, "copies"), (partial(run_jobs, machines=True), "given")])
 def test_a_machine_that_is_its_own_quorum_is_found(history, check, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(fallbacks, "machine_of", lambda member: Machine("", "", member.name))
+        patch.setattr(failure_domains, "machine_of", lambda member: Machine("", "", member.name))
         seed = find_seed(lambda seed: violates(history(seed), check), range(1, 10))
     assert seed, "no seed finds it"
     assert not history(seed).violations, "the seed fails without the fault, too"

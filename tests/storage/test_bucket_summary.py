@@ -9,7 +9,7 @@ from tests.storage.summarized import Machine
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.repair.merkle_tree import LEAVES
+from ringwise.core.repair.bucket_tree import LEAVES
 from ringwise.storage.store import StoreConfig
 from ringwise.storage.summaries.bucket import BucketSummary, SlotSummary
 

@@ -20,7 +20,8 @@ from ringwise.core.data.keys import HINTS, POSITION_BITS, BucketIncarnation, key
 from ringwise.core.data.merging import reading
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.local.counts import SIZE_AT
-from ringwise.core.repair.merkle_tree import LEAF_BITS, LEAF_SHIFT, leaf_of
+from ringwise.core.repair.bucket_tree import LEAF_BITS
+from ringwise.core.repair.merkle_tree import LEAF_SHIFT, leaf_of
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.store import StoreConfig
 from ringwise.storage.summaries import catch_up, expiry_index, scrub, summaries

@@ -24,12 +24,12 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.data import record
 from ringwise.core.data.collections import indexed_collection as rows
-from ringwise.core.data.keys import BUCKET_BYTES, BucketIncarnation, key_of
+from ringwise.core.data.keys import BUCKET_BYTES, HINTS, BucketIncarnation, key_of
 from ringwise.core.data.merging import versions
 from ringwise.core.data.merging.dots import DotSource
 from ringwise.core.data.types import or_set as sets
 from ringwise.core.errors import Failure
-from ringwise.core.handoff.hints import BUCKET, HintedHandoff
+from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.local.shared_state import SharedState, TopologyChange
 from ringwise.core.peers import messages, refusals
@@ -198,7 +198,7 @@ class Keeper:
         for each in lost:  # its owners are asked, and do not answer
             each.failed(0, Failure("nobody can tell"))
         if not self.writing:
-            self.hints.drop_copies()
+            self.hints.copies.drop()
         self.journal.commit()
         changed: set[bytes] = set()
         for chunk in self.chunks:
@@ -209,11 +209,11 @@ class Keeper:
                 if state:
                     self.disk[row_key] = state
             touched = {
-                key_of(row_key)[6:] if row_key.startswith(BUCKET.prefix) else row_key for row_key in columns.row_keys
+                key_of(row_key)[6:] if row_key.startswith(HINTS.prefix) else row_key for row_key in columns.row_keys
             }
             for row_key in touched & self.disk.keys():
                 assert not self.is_guest(row_key) or any(
-                    BUCKET.row_key(node + row_key) in self.disk for node in self.everybody
+                    HINTS.row_key(node + row_key) in self.disk for node in self.everybody
                 )
             changed.update(columns.row_keys)
         for row_key in changed:  # by their checksums, since memory holds a large collection in another form
@@ -251,7 +251,7 @@ class Keeper:
 
     def rows(self) -> set[tuple[NodeId, bytes]]:
         """(Owner, row key) of each hint on the disk."""
-        names = [key_of(row_key) for row_key in self.disk if row_key.startswith(BUCKET.prefix)]
+        names = [key_of(row_key) for row_key in self.disk if row_key.startswith(HINTS.prefix)]
         return {(name[:6], name[6:]) for name in names}
 
     def is_guest(self, row_key: bytes) -> bool:

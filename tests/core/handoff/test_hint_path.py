@@ -18,8 +18,9 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.data import record
 from ringwise.core.data.collections.collection_sync import SENT_WHOLE_MAX
 from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation, key_of
-from ringwise.core.handoff import hints
-from ringwise.core.handoff.hints import FRAME_BYTES, FRAME_KEYS, LOAD_TRIES_MAX, SLOTS_LOADED
+from ringwise.core.handoff import hint_loader, hints
+from ringwise.core.handoff.hint_loader import LOAD_TRIES_MAX, SLOTS_LOADED
+from ringwise.core.handoff.hints import FRAME_BYTES, FRAME_KEYS
 from ringwise.core.local.interface import NamesCallback
 from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.chunks import decode_chunk
@@ -192,7 +193,7 @@ def test_the_counters_tell_what_was_kept_sent_and_taken() -> None:
     keeper.answer(first, frame)
     assert (path.handed_over, path.waiting, path.waiting_for()) == (1, 1, {second: 1})
     assert path.hints_of(row_key) == [second]
-    assert (path.dropped, path.unreadable) == (0, 0)
+    assert (path.dropped, path.loader.unreadable) == (0, 0)
 
 
 def test_the_limit_is_for_hints_that_have_not_counted() -> None:
@@ -377,7 +378,7 @@ def tag_of(slot: int) -> bytes:
 
 def test_all_hints_of_an_earlier_run_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """Those of the first slot and of the last, and more of one slot than are named at once."""
-    monkeypatch.setattr(hints, "NAMES_LOADED", 3)
+    monkeypatch.setattr(hint_loader, "NAMES_LOADED", 3)
     keeper = Keeper()
     owner, slots = keeper.others[0], (0, SLOTS_LOADED, SLOTS - 1)
     kept = [LIVE.row_key(tag_of(slot) + b"%d" % number) for slot in slots for number in range(8)]
@@ -447,7 +448,7 @@ def test_a_disk_that_fails_for_a_moment_hides_no_hint() -> None:
     walks = damage(keeper, {5: LOAD_TRIES_MAX - 1, 500: LOAD_TRIES_MAX - 1})
     look_through(keeper)
     assert len(walks) == 2 * (LOAD_TRIES_MAX - 1) + SLOTS // SLOTS_LOADED
-    assert not keeper.hints.unreadable
+    assert not keeper.hints.loader.unreadable
 
 
 def test_only_damaged_slots_are_passed_over() -> None:
@@ -455,7 +456,7 @@ def test_only_damaged_slots_are_passed_over() -> None:
     keeper = Keeper()
     walks = damage(keeper, {0: inf, 1: inf, 5: inf})
     keeper.tick(1000)
-    assert keeper.hints.unreadable == 3 and not keeper.hints.ready
+    assert keeper.hints.loader.unreadable == 3 and not keeper.hints.ready
     tried = [0] * 2 * LOAD_TRIES_MAX + [1] * LOAD_TRIES_MAX + [2, 3, 4] + [5] * LOAD_TRIES_MAX
     assert walks == [*tried, *range(6, SLOTS_LOADED), *range(SLOTS_LOADED, SLOTS, SLOTS_LOADED)]
 

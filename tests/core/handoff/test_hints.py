@@ -256,7 +256,7 @@ def test_hints_behind_a_damaged_place_are_handed_over() -> None:
     for _ in range(2000):
         cluster.pass_time(10)
     assert d.hints.handed_over
-    assert d.hints.unreadable == 3
+    assert d.hints.loader.unreadable == 3
     assert not d.hints.ready, "so no copy is dropped: a hint for it may be in there"
 
 

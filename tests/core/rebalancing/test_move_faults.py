@@ -159,7 +159,7 @@ def surplus_copy_is_deleted_unasked(patch: Patch) -> None:
 
     def delete(self, digests):
         for row_key in digests:
-            self._hints.note_unneeded(row_key)
+            self._hints.copies.note_unneeded(row_key)
         return True
 
     patch.setattr(SurplusCopies, "_ask_owners", delete)

@@ -10,7 +10,7 @@ from tests.core.replacing import FAST, LIVE, write
 
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.consistency import ALL
-from ringwise.core.handoff import hints
+from ringwise.core.handoff import hint_loader
 from ringwise.core.peers import messages
 from ringwise.core.rebalancing import surplus_copies
 
@@ -19,7 +19,7 @@ ROW = LIVE.row_key(KEY)
 
 @pytest.fixture(autouse=True)
 def short_waits(monkeypatch):
-    monkeypatch.setattr(hints, "SLOTS_LOADED", SLOTS)
+    monkeypatch.setattr(hint_loader, "SLOTS_LOADED", SLOTS)
     monkeypatch.setattr(surplus_copies, "SETTLE_MS", 200.0)
     monkeypatch.setattr(surplus_copies, "SETTLE_SPREAD_MS", 0.0)
     monkeypatch.setattr(surplus_copies, "RETRY_MS", 50.0)

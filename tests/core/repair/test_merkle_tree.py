@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data.keys import BucketIncarnation, position_of
-from ringwise.core.repair.merkle_tree import GROUP_SLOTS, LEAF_SHIFT, LEAVES, MerkleTree, leaf_of, term
+from ringwise.core.repair.bucket_tree import LEAVES
+from ringwise.core.repair.merkle_tree import GROUP_SLOTS, LEAF_SHIFT, MerkleTree, leaf_of, term
 
 BUCKET = BucketIncarnation(0, 1)
 EVERY = b"\x01" * SLOTS

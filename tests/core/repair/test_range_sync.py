@@ -16,9 +16,9 @@ from ringwise.core.data.merging.versions import Write
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import decode_chunk
-from ringwise.core.repair import comparison, hash_responder, range_sync
+from ringwise.core.repair import comparison, hash_responder
 from ringwise.core.repair.merkle_tree import LEAF_SHIFT, leaf_of
-from ringwise.core.repair.range_sync import JOINS_MAX
+from ringwise.core.repair.page_copy import JOINS_MAX
 from ringwise.core.timers import SOON
 
 CONFIG = NodeConfig(repair_interval_ms=0)
@@ -158,7 +158,7 @@ class LargeLeaf(Outage):
 
     def __init__(self, patch):
         super().__init__(replace(CONFIG, repair_confirm_ms=100))
-        patch.setattr(range_sync, "LARGE_SLOT_KEYS", 10)
+        patch.setattr(comparison, "LARGE_SLOT_KEYS", 10)
         patch.setattr(comparison, "PARTS_MIN", 64)
         patch.setattr(hash_responder, "PARTS_MAX", 8)
         self.write(LEAF, (0, 1, 2), age_ms=90_000)

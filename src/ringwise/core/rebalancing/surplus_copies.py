@@ -215,7 +215,7 @@ class SurplusCopies(CopySearch):
         voted = self._voted_slots()
         if self._are_drops_held() or self._store.failed or not hints.ready or voted is None:
             return []
-        if hints.waiting + len(hints.unneeded) + len(late) > PROMISES_MAX:
+        if hints.waiting + len(hints.copies.unneeded) + len(late) > PROMISES_MAX:
             return []
         needed = {*voted, *map(slot_of_row, (*hints.row_keys(), *map(written_row, late)))}
         ready = self._store.tree.ready
@@ -232,9 +232,9 @@ class SurplusCopies(CopySearch):
 
     def _wait_for_turn(self) -> None:
         while True:
-            if not self._hints.ready or (self._hints.unneeded and self._store.failed):
+            if not self._hints.ready or (self._hints.copies.unneeded and self._store.failed):
                 self._job.sleep(HINTS_MS)
-            elif self._hints.unneeded:
+            elif self._hints.copies.unneeded:
                 self._job.pause()
             elif self._has_found and self._now.now_ms < self._begin_ms + YIELD_MS and self._are_slots_copied():
                 self._job.pause(self._begin_ms + YIELD_MS)
@@ -252,7 +252,7 @@ class SurplusCopies(CopySearch):
 
     def _is_same(self, owner: NodeId, row_key: bytes) -> None:
         if not self._topology.stores(self._peers.me, slot_of_row(row_key)):
-            self._hints.note_unneeded(row_key)
+            self._hints.copies.note_unneeded(row_key)
             self._has_found = True
 
     def _differs(self, row_key: bytes, theirs: bytes) -> None:
@@ -260,7 +260,8 @@ class SurplusCopies(CopySearch):
             return
         cached = self._store.find(slot, row_key) if is_memory_row(row_key) else None
         if cached and not is_linearizable(cached) and self._shared.eviction_marks.may_be_remnant(row_key, cached):
-            self._hints.note_unneeded(row_key)  # S7: the owners may have evicted its deletion, and begun the key anew.
+            # S7: the owners may have evicted its deletion, and begun the key anew.
+            self._hints.copies.note_unneeded(row_key)
         else:
             self._hints.offer(row_key)
 

@@ -38,9 +38,11 @@ from ringwise.core.repair.comparison import DifferingKey, Finding
 from ringwise.core.repair.hash_responder import HashResponder
 from ringwise.core.repair.intake import Intake
 from ringwise.core.repair.key_exchange import KeyExchange
+from ringwise.core.repair.page_copy import PageCopy
 from ringwise.core.repair.pauses import Pace
 from ringwise.core.repair.range_sync import RangeSync
 from ringwise.core.repair.ranges import Range
+from ringwise.core.repair.record_fetch import RecordFetch
 from ringwise.core.repair.report import Reason, RoundReport
 from ringwise.core.repair.sync_peer import SyncPeer, reason_for
 from ringwise.core.repair.tally import RepairTally
@@ -152,8 +154,10 @@ class PeerRepair:
         self._remote = SyncPeer(shared, repair.job, peer, self._obstacle, repair.tally)
         intake = Intake(shared, repair.job, repair.catch_up, peer, self._count, is_new_owner=False)
         self._pace = Pace(shared, self._keys_per_s)
-        self.sync = RangeSync(self._remote, repair.responder, intake, self._pace)
-        self.exchange = KeyExchange(self.sync, repair.tally, partial(round_.leave_out, peer), repair.convert)
+        fetch = RecordFetch(self._remote, intake, self._pace)
+        self.copy = PageCopy(fetch, repair.responder)
+        self._sync = RangeSync(self._remote, repair.responder, self.copy, is_thorough=round_.is_requested)
+        self.exchange = KeyExchange(fetch, repair.tally, partial(round_.leave_out, peer), repair.convert)
         self.reached = 0  # the slots are compared in ascending order, and this is the present one
 
     def run(self) -> None:
@@ -167,7 +171,7 @@ class PeerRepair:
         eviction = self._repair.eviction
         compared = eviction.compared  # A later call of `doubt` makes this set void.
         has_caches = eviction.has_buckets and round_.slot is None and self.peer not in compared
-        for count, found in enumerate(self.sync.of_shared_slots(round_.slot, round_.is_requested), 1):
+        for count, found in enumerate(self._sync.of_shared_slots(round_.slot), 1):
             self.reached = max(self.reached, found.upto >> POSITION_BITS)
             self._take(found)
             if found.peer_lacks_much and not round_.is_requested and self._repair.catches_up(self.peer, found.upto):
@@ -176,7 +180,7 @@ class PeerRepair:
                 self._remote.pause()
         else:
             self._repair.behind.pop(self.peer, None)
-        self._tally.equal += self.sync.is_equal
+        self._tally.equal += self._sync.is_equal
         if has_caches:
             self._compare_caches()
         self.exchange.run(to_the_end=True)
@@ -187,11 +191,11 @@ class PeerRepair:
         """Deletes this object's references to its helper objects, which refer back to it. Without these reference cycles the
         memory is freed at once, and need not wait for Python's garbage collector, which a node seldom runs.
         """
-        del self._remote, self._pace, self.sync, self.exchange
+        del self._remote, self._pace, self.copy, self._sync, self.exchange
 
     def _compare_caches(self) -> None:
         shared = self._repair.responder.shared_with(self.peer).ljust(ALL_SLOTS, b"\0")
-        for found in self.sync.comparison.pages(Range(0, POSITIONS_END, shared), caches=True):
+        for found in self._sync.comparison.pages(Range(0, POSITIONS_END, shared), caches=True):
             for key in found.differing:
                 if not key.remote:
                     self._round.peer_lacks(self.peer, key)
@@ -362,7 +366,7 @@ class AntiEntropy:
         Tombstones must not be collected meanwhile, because an old record that arrives afterwards would bring a deleted key
         back (V8).
         """
-        return self._current is not None and bool(self._current.exchange.batch or self._current.sync.is_copying)
+        return self._current is not None and bool(self._current.exchange.batch or self._current.copy.is_copying)
 
     @property
     def left(self) -> int:

@@ -1,13 +1,14 @@
 """Compares the keys of a range and the checksums of their records with those of a peer, page by page.
 
 To list a key costs ten times as much as to hash it. So of a large leaf, only the *parts* whose hashes differ are listed (R5).
+Hashes that differ are only a reason to look at the keys. Listing the keys corrects a small leaf, and the scrub a large one.
 
 What this node cannot list counts as absent. Otherwise it would become an owner without these records (T4).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial, reduce
 from itertools import compress, count
 from operator import xor
@@ -15,14 +16,19 @@ from typing import NamedTuple
 
 from ringwise.core.cluster.bucket_slots import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, key_of, position_of
-from ringwise.core.peers.messages import PARTS
+from ringwise.core.jobs.remote import RemoteFailed
+from ringwise.core.peers import messages
+from ringwise.core.peers.refusals import DAMAGED, OVERLOADED
 from ringwise.core.repair import hash_responder
+from ringwise.core.repair.bucket_tree import LEAF_BITS, LEAVES
 from ringwise.core.repair.hash_responder import HashResponder
 from ringwise.core.repair.merkle_tree import LEAF_SHIFT
 from ringwise.core.repair.ranges import Range, ranges_of
 from ringwise.core.repair.report import Reason
-from ringwise.core.repair.sync_peer import SyncPeer
+from ringwise.core.repair.sync_peer import SyncFailed, SyncPeer, reason_for
 
+GAP_KEYS = 8  # To list so many equal keys between two leaves that differ is cheaper than another question.
+LARGE_SLOT_KEYS = 12_800  # with more, the keys of a leaf do not fit into a page, and its parts are compared first
 PART_KEYS = 16  # A part has at most so many on average. To list them costs about as much as the question itself.
 PARTS_MIN = 4  # A leaf has at least so many parts.
 GAP_PARTS = 1  # To list so many equal parts between two that differ is cheaper than another question.
@@ -66,16 +72,63 @@ class Comparison:
         self._job = remote.job
         self._responder = responder
 
+    def both_hashes(self, level: int, parents: list[int]) -> tuple[list[int | None], list[int | None]]:
+        """Returns two lists of the Merkle hashes below `parents` at this level: this node's, and the peer's. Raises
+        SyncFailed if the lists differ in length.
+        """
+        theirs = self.remote.hashes(level, parents)
+        own = self._responder.hashes_of(level, parents, self.remote.peer)
+        if len(own) != len(theirs):
+            raise SyncFailed(Reason.UNREADABLE)
+        return own, theirs
+
     def pages(self, keys: Range, caches: bool = False) -> Iterator[Finding]:
         """Compares a range with the peer page by page, and yields a finding for each page. With `caches`, it compares only
         the keys of `memory` buckets, which are caches and are in no Merkle tree (S7).
         """
         while keys:
-            found = self.page(keys, caches)
+            found = self._page(keys, caches)
             yield found
             keys = keys.behind(found.upto)
 
-    def parts(self, leaf: Range, key_count: int, difference: int | None) -> Iterator[Finding]:
+    def leaves(self, leaves: list[int]) -> Iterator[Finding]:
+        """Finds the differing keys in these Merkle leaves, and yields the findings.
+
+        For a small leaf, it lists all keys. For a large leaf, it compares the hashes of the parts, and lists only the keys of
+        the parts that differ.
+        """
+        slots = {leaf >> LEAF_BITS for leaf in leaves}
+        large = {slot for slot in slots if self._store.records_in(slot) > LARGE_SLOT_KEYS}
+        small = ranges_of([leaf for leaf in leaves if leaf >> LEAF_BITS not in large], LEAF_SHIFT, self._are_near)
+        yield from as_far_as_readable(self.pages, small)
+        ranges = [Range(leaf << LEAF_SHIFT, leaf + 1 << LEAF_SHIFT) for leaf in leaves if leaf >> LEAF_BITS in large]
+        yield from as_far_as_readable(self._descend_into_leaf, ranges)
+
+    def _descend_into_leaf(self, leaf: Range) -> Iterator[Finding]:
+        """Compares the parts of a large leaf with the peer, and yields the findings.
+
+        It first checks that the leaf still differs. The difference may have vanished since it was found, because a write in
+        flight or a repair has arrived.
+        """
+        slot, at = divmod(leaf.start >> LEAF_SHIFT, LEAVES)
+        self.remote.wait_for_own_tree()
+        own, theirs = (hashes[at] for hashes in self.both_hashes(messages.LEAVES, [slot]))
+        difference = None if own is None or theirs is None else own ^ theirs
+        yield Finding(leaf.start)
+        yield from self._parts(leaf, self._store.records_in(slot) >> LEAF_BITS, difference)
+
+    def _are_near(self, last: int, leaf: int) -> bool:
+        """Returns whether the keys of two differing leaves, `last` and the later `leaf`, should be listed with one request.
+        They should if the leaves are adjacent, or are in one slot with few keys between them.
+
+        Only this node's tree is consulted. That is enough, because the leaves in between are equal on both nodes.
+        """
+        if last + 1 == leaf or last >> LEAF_BITS != leaf >> LEAF_BITS:
+            return last + 1 == leaf
+        leaves = self._store.tree.leaves_of(leaf >> LEAF_BITS)
+        return sum(map(bool, leaves[last % len(leaves) + 1 : leaf % len(leaves)])) <= GAP_KEYS
+
+    def _parts(self, leaf: Range, key_count: int, difference: int | None) -> Iterator[Finding]:
         """Compares a large Merkle leaf of about `key_count` keys with the peer, and yields a finding after each request.
 
         It divides the leaf's range into equal parts, and compares the hashes of the parts. It lists keys only for the parts
@@ -112,10 +165,10 @@ class Comparison:
         own = self._responder.own_parts(self._job, keys.start, keys.end, part_bits)
         if not own:
             return []
-        theirs = self.remote.hashes(PARTS, [keys.start, keys.start + (len(own) << part_bits), part_bits])
+        theirs = self.remote.hashes(messages.PARTS, [keys.start, keys.start + (len(own) << part_bits), part_bits])
         return [hashed ^ (other or 0) for hashed, other in zip(own, theirs, strict=False)]
 
-    def page(self, keys: Range, caches: bool = False) -> Finding:
+    def _page(self, keys: Range, caches: bool = False) -> Finding:
         (start, end, wanted) = keys
         limit = self._responder.page_keys
         self.remote.wait_for_link()
@@ -135,3 +188,19 @@ class Comparison:
             if is_listed and key.local != key.remote and row_key[:BUCKET_BYTES] in self._live:
                 differing.append(key)
         return Finding(upto, len(theirs), differing, left_out=(Reason.UNREADABLE, keys.slots) if rows is None else None)
+
+
+def as_far_as_readable(sync: Callable[[Range], Iterator[Finding]], ranges: list[Range]) -> Iterator[Finding]:
+    """Runs `sync` on each range, and yields its findings. If the peer is overloaded or cannot read a range, it yields a
+    finding that reports the rest of that range as left out, and goes on with the next range.
+    """
+    for keys in ranges:
+        upto = keys.start
+        try:
+            for found in sync(keys):
+                upto = found.upto
+                yield found
+        except RemoteFailed as failure:
+            if failure.refusal not in (DAMAGED, OVERLOADED):
+                raise
+            yield Finding(upto, left_out=(reason_for(failure), keys.behind(upto).slots))

@@ -34,7 +34,7 @@ from ringwise.core.repair.doubtful_copies import DoubtfulCopies
 from ringwise.core.repair.hash_responder import BULK_FRAMES, HashResponder
 from ringwise.core.repair.intake import Intake
 from ringwise.core.repair.pauses import Pace
-from ringwise.core.repair.range_sync import RangeSync
+from ringwise.core.repair.record_fetch import RecordFetch
 from ringwise.core.repair.row_sender import BATCH_ROWS_MAX
 from ringwise.core.repair.sync_peer import SyncPeer, cannot_copy
 from ringwise.core.transfer.catch_up import CatchUp
@@ -153,11 +153,11 @@ class Donor:
         try:
             obstacle = partial(cannot_copy, self._shared, self.peer)
             remote = SyncPeer(self._shared, self._job, self.peer, obstacle, context.responder.tally)
-            sync = RangeSync(remote, context.responder, self._intake, context.pace)
+            fetch = RecordFetch(remote, self._intake, context.pace)
             if self.next_slot < end_slot:
-                self._copy_batches(sync, self._differing_slots(sync, end_slot, staged_roots), between_batches)
+                self._copy_batches(fetch, self._differing_slots(remote, end_slot, staged_roots), between_batches)
                 self._start = end_slot.to_bytes(2)
-            self._fetch(sync, 0)
+            self._fetch_queued(fetch, 0)
         except RemoteFailed as failure:
             if failure.refusal == refusals.DAMAGED:
                 self._read_tries += 1
@@ -166,23 +166,23 @@ class Donor:
             if self._peers.is_up(self.peer):
                 self._job.sleep(RETRY_MS)
 
-    def _differing_slots(self, sync: RangeSync, end_slot: int, staged_roots: Mapping[int, int]) -> list[int]:
+    def _differing_slots(self, remote: SyncPeer, end_slot: int, staged_roots: Mapping[int, int]) -> list[int]:
         """Returns the slots below `end_slot` that are still to be copied, without those whose Merkle roots show that this
         node has the same records as the donor.
         """
         first = self.next_slot
         slots = list(compress(range(first, end_slot), self._wanted[first:end_slot]))
-        sync.fold()
+        remote.wait_for_own_tree()
         roots = self._context.responder.roots(first, end_slot)
         comparable = [slot for slot in slots if self._store.tree.ready[slot]] if roots else []
         own = {slot: roots[slot - first] ^ staged_roots.get(slot, 0) for slot in comparable}
         if not any(own.values()):
             return slots
-        theirs = sync.remote.page(first << POSITION_BITS, end_slot << POSITION_BITS, 1, b"", roots=True).roots
+        theirs = remote.page(first << POSITION_BITS, end_slot << POSITION_BITS, 1, b"", roots=True).roots
         equal = {slot for slot, root in enumerate(theirs, first) if root and root == own.get(slot)}
         return [slot for slot in slots if slot not in equal]
 
-    def _copy_batches(self, sync: RangeSync, slots: list[int], between_batches: Callable[[], object]) -> None:
+    def _copy_batches(self, fetch: RecordFetch, slots: list[int], between_batches: Callable[[], object]) -> None:
         """Copies the rows of these slots batch by batch, and calls `between_batches` after each batch.
 
         It begins at the storage key `self._start`, and advances that key with each batch. Raises RemoteFailed if the donor or
@@ -191,9 +191,9 @@ class Donor:
         pace = self._context.pace
         ticket = 0
         while slots:
-            asked_ms = sync.wait_for_room()
-            batch, following, ticket = self._ask(sync.remote, slots, ticket)
-            self._store_batch(sync.remote, batch)
+            asked_ms = fetch.wait_for_room()
+            batch, following, ticket = self._ask(fetch.remote, slots, ticket)
+            self._store_batch(fetch.remote, batch)
             if following and self._has_record(unfinished := batch.unfinished_key):
                 self.fetch_later(split_storage_key(unfinished)[1], UNKNOWN)  # The other pages would come in vain.
                 following = unfinished + b"\0"
@@ -204,7 +204,7 @@ class Donor:
             self.sent_bytes += size_bytes
             self._read_tries = self._skips = 0
             self._start = following or (slots[-1] + 1).to_bytes(2)
-            self._fetch(sync, FAILED_MAX)
+            self._fetch_queued(fetch, FAILED_MAX)
             between_batches()
             if not following:
                 return
@@ -304,19 +304,19 @@ class Donor:
             if local != checksum:
                 self._differing.append(DifferingKey(slot, row_key, local, checksum, self._now.now_ms))
 
-    def _fetch(self, sync: RangeSync, failed_max: int) -> None:
+    def _fetch_queued(self, fetch: RecordFetch, failed_max: int) -> None:
         """Fetches and merges the records that `fetch_later` has queued. It retries failed ones until at most `failed_max` are
         left. After `TRIES_MAX` tries, a record is reported as unreadable.
         """
         while self._differing or len(self._failed) > failed_max:
             if not self._differing:  # The donor repairs a damaged record by itself if it can (S4).
-                sync.remote.wait_for_link(self._now.now_ms + RETRY_MS)
+                fetch.remote.wait_for_link(self._now.now_ms + RETRY_MS)
                 self._differing = deque(self._failed)
                 self._failed = []
-            asked_ms = sync.wait_for_room()
-            batch = sync.next_batch(self._differing)
-            failed = {each.row_key for each in sync.fetch(batch) if each.state is None}
-            sync.remote.check()  # A full disk may get room again (S3), so this try does not count.
+            asked_ms = fetch.wait_for_room()
+            batch = fetch.next_batch(self._differing)
+            failed = {each.row_key for each in fetch.fetch(batch) if each.state is None}
+            fetch.remote.check()  # A full disk may get room again (S3), so this try does not count.
             self._context.pace.pay(len(batch), asked_ms)
             for key in batch:
                 self._differing.popleft()

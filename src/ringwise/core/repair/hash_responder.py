@@ -22,7 +22,8 @@ from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages, refusals
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import DIGEST_BYTES, DigestsReply, GetDigests, GetHashes, HashesReply, NodeId, encode
-from ringwise.core.repair.merkle_tree import GROUP_SLOTS, LEAVES
+from ringwise.core.repair.bucket_tree import LEAVES
+from ringwise.core.repair.merkle_tree import GROUP_SLOTS
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.timers import SOON
 

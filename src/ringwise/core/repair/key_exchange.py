@@ -23,7 +23,7 @@ from ringwise.core.local.interface import UNREADABLE
 from ringwise.core.peers import refusals
 from ringwise.core.peers.chunks import Row, encode_offers
 from ringwise.core.repair.comparison import DifferingKey
-from ringwise.core.repair.range_sync import RangeSync
+from ringwise.core.repair.record_fetch import RecordFetch
 from ringwise.core.repair.report import Reason, reason_of
 from ringwise.core.repair.sync_peer import SyncFailed
 from ringwise.core.repair.tally import RepairTally
@@ -38,7 +38,7 @@ class KeyExchange:
 
     def __init__(
         self,
-        sync: RangeSync,
+        fetch: RecordFetch,
         tally: RepairTally,
         leave_out: Callable[[Reason, list[int]], None],
         convert: Callable[[bytes], None],
@@ -46,12 +46,12 @@ class KeyExchange:
         """Sets up an empty queue. `leave_out` is called with a reason and the slots of keys that could not be repaired.
         `convert` is called with the row key of a linearizable key whose states cannot be merged.
         """
-        self._shared = sync.remote.shared
-        self._store = sync.remote.shared.store
-        self._now = sync.remote.shared.now
-        self._config = sync.remote.shared.config
-        self._sync = sync
-        self._remote = sync.remote
+        self._shared = fetch.remote.shared
+        self._store = fetch.remote.shared.store
+        self._now = fetch.remote.shared.now
+        self._config = fetch.remote.shared.config
+        self._fetch = fetch
+        self._remote = fetch.remote
         self._tally = tally
         self._leave_out = leave_out
         self._convert = convert
@@ -93,7 +93,7 @@ class KeyExchange:
             if self._now.now_ms < due_ms and not to_the_end and len(self) * self._room_of_key < DIFFERING_MAX:
                 return
             self._remote.wait_for_link(due_ms)
-            count = sum(key.seen_ms + confirm_ms <= self._now.now_ms for key in self._sync.next_batch(self._differing))
+            count = sum(key.seen_ms + confirm_ms <= self._now.now_ms for key in self._fetch.next_batch(self._differing))
             due = [self._differing.popleft() for _ in range(count)]
             self._not_before_ms = self._now.now_ms + 1000.0 * len(due) / self._config.repair_keys_per_s
             self.batch = list(filter(self._is_unchanged, due))
@@ -110,7 +110,7 @@ class KeyExchange:
     def _exchange(self) -> None:
         rows: list[Row] = []
         size = 0
-        for row_key, theirs, state in self._sync.fetch(self.batch, only_unchanged=True):
+        for row_key, theirs, state in self._fetch.fetch(self.batch, only_unchanged=True):
             slot = slot_of_row(row_key)
             if state is None:
                 self._leave_out(Reason.UNREADABLE, [slot])

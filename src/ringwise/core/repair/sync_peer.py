@@ -12,7 +12,7 @@ from ringwise.core.jobs.remote import NoAnswer, PeerDown, Remote, RemoteFailed
 from ringwise.core.local.shared_state import SharedState
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import DigestsReply, HashesReply, NodeId, WriteReply
-from ringwise.core.repair.hash_responder import pack_slots
+from ringwise.core.repair.hash_responder import FOLDED_AT_ONCE, FOLDS_MAX, pack_slots
 from ringwise.core.repair.report import Reason, reason_of
 from ringwise.core.repair.tally import RepairTally
 
@@ -62,6 +62,13 @@ class SyncPeer(Remote):
         super().__init__(job, peer, ANSWER_TIMEOUTS * shared.config.request_timeout_ms, partial(_give_up_at, obstacle))
         self.shared = shared
         self._tally = tally
+
+    def wait_for_own_tree(self) -> None:
+        """Folds the latest writes into this node's Merkle tree, in at most FOLDS_MAX portions with pauses between them."""
+        for _ in range(FOLDS_MAX):
+            if self.shared.store.fold(FOLDED_AT_ONCE):
+                return
+            self.pause()
 
     def hashes(self, level: int, numbers: list[int]) -> list[int | None]:
         """Asks the peer for its Merkle hashes at one level, and returns them.

@@ -20,7 +20,7 @@ from ringwise.core.data.plain_records import are_plain, greatest_stamp
 from ringwise.core.data.record import CHECKSUM, is_ordinary_state
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.local import counts
-from ringwise.core.repair.merkle_tree import LEAF_BITS, LEAVES
+from ringwise.core.repair.bucket_tree import LEAF_BITS, LEAVES
 from ringwise.storage.key_ranges import behind
 from ringwise.storage.summaries.bucket import SlotSummary
 

@@ -26,12 +26,11 @@ from ringwise.core.data.collections.collection_changes import after_own_delta
 from ringwise.core.data.collections.indexed_collection import IndexedCollection
 from ringwise.core.data.collections.page_faults import PageCold, PageUnreadable, without_waiting
 from ringwise.core.data.collections.pages import Snapshot
-from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, key_of, may_have_pages, storage_key
+from ringwise.core.data.keys import BUCKET_BYTES, HINTS, POSITION_BITS, key_of, may_have_pages, storage_key
 from ringwise.core.data.merging.linearizable import may_replace_base
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, Indexed, memory_size_of
 from ringwise.core.data.row_batch import Run
 from ringwise.core.glob import Matches
-from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.local.counts import Counts
 from ringwise.core.local.interface import DigestsCallback, ExpiredCallback, NamesCallback, Remains
 from ringwise.core.local.lost_range import LostRange

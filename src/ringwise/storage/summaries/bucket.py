@@ -13,7 +13,8 @@ from itertools import chain
 from typing import NamedTuple, TypeAlias
 
 from ringwise.core.data.keys import is_memory_row, key_of
-from ringwise.core.repair.merkle_tree import BucketTree, BySlot, encode_leaves, leaf_of
+from ringwise.core.repair.bucket_tree import BucketTree, BySlot, encode_leaves
+from ringwise.core.repair.merkle_tree import leaf_of
 
 EMPTY_BYTES = 1_000  # An empty summary takes so much memory.
 ENTRY_BYTES = 150  # Each slot in use takes so much more, beside its array of leaves.

@@ -23,7 +23,8 @@ from ringwise.core.data.merging.lifetime import NEVER, lifetime, quick_lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, is_intact
 from ringwise.core.local import counts
 from ringwise.core.local.interface import UNREADABLE, DigestsCallback, HashesCallback
-from ringwise.core.repair.merkle_tree import LEAF_BITS, LEAF_SHIFT, LEAVES, leaf_of, term
+from ringwise.core.repair.bucket_tree import LEAF_BITS, LEAVES
+from ringwise.core.repair.merkle_tree import LEAF_SHIFT, leaf_of, term
 from ringwise.storage.bulk.ingested import IngestedLayers
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.summaries.bucket import SlotSummary

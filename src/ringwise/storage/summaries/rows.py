@@ -20,7 +20,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS
 from ringwise.core.data.record import UNDECODABLE
 from ringwise.core.local.counts import PACKED_BYTES
-from ringwise.core.repair.merkle_tree import LEAVES
+from ringwise.core.repair.bucket_tree import LEAVES
 from ringwise.storage.engine import SUMMARY_KEYS, Engine, Pairs
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.key_ranges import rows_between

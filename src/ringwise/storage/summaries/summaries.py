@@ -45,7 +45,8 @@ from ringwise.core.data.merging.lifetime import FOR_EVER, NEVER, Lifetime, lifet
 from ringwise.core.data.record import CHECKSUM, FORM_AT, PLAIN, size_of
 from ringwise.core.local import counts
 from ringwise.core.local.counts import PLAIN_KEY, SIZE_AT, Counts
-from ringwise.core.repair.merkle_tree import ALL_LEAVES, HASH_SHIFT, MerkleTree
+from ringwise.core.repair.bucket_tree import ALL_LEAVES
+from ringwise.core.repair.merkle_tree import HASH_SHIFT, MerkleTree
 from ringwise.storage.memtable.purge import VoidRows
 from ringwise.storage.summaries.bucket import BucketSummary, SlotSummary
 from ringwise.storage.summaries.expired import NOTE_BYTES, ExpiredKeys

@@ -585,7 +585,7 @@ def _sections(call: Call) -> dict[str, Callable[[], dict[str, object]]]:
             "hints_handed_over": node.hints.handed_over,
             "hints_sent_again": node.hints.sent_again,
             "hints_dropped": node.hints.dropped,
-            "hints_unreadable": node.hints.unreadable,
+            "hints_unreadable": node.hints.loader.unreadable,
             "hints_bytes": node.hints.bytes,
             "relayed_writes": node.writes.quorum.relays.relayed,
             "relayed_writes_repeated": node.writes.quorum.relays.repeated,
