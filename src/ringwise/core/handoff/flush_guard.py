@@ -28,10 +28,7 @@ from ringwise.core.peers.silence import probe
 
 
 class FlushGuard:
-    """Tells whether some members could acknowledge a write by themselves, and asks the members before a flush.
-
-    In all methods, `quorums` is a result of the method `quorums_of`.
-    """
+    """Tells whether some members could acknowledge a write by themselves, and asks the members before a flush."""
 
     def __init__(self, shared: SharedState, fallbacks: Fallbacks) -> None:
         self._shared = shared
@@ -63,10 +60,7 @@ class FlushGuard:
     def ask_members(
         self, quorums: Collection[Replicas], go_on: Callable[[], None], refuse: Callable[[FlushNeedsMembers], None]
     ) -> None:
-        """Probes the members, and calls `go_on` as soon as those that have not answered could not acknowledge a write.
-
-        Calls `refuse` if they still could after a request timeout.
-        """
+        """Calls `go_on` as soon as the silent members could not acknowledge a write, or `refuse` after a request timeout."""
 
         def work(job: Job) -> None:
             if silent := self._find_silent(job, quorums):

@@ -31,13 +31,7 @@ TRIES_MAX = 20  # for a page that the disk does not give back; after that, its s
 
 
 class CopySearch:
-    """Goes through this node's records in some hash slots, and asks the owners of those slots whether they have the same
-    records.
-
-    A *row* is one stored key, which a *row key* names together with its bucket. This node's record of a row is its *copy*.
-    The search handles one *page*, a limited number of rows, at a time. A subclass says when a search begins, and what becomes
-    of each copy.
-    """
+    """Goes through this node's copies in some slots. A subclass says when a search begins, and what becomes of each copy."""
 
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
@@ -56,9 +50,7 @@ class CopySearch:
     # -- for subclasses
 
     def _plan(self) -> float:
-        """Begins or cancels a search, as the present state requires. Returns when to call this method again
-        (core/jobs/registry.py).
-        """
+        """Begins or cancels a search, and returns when to be called again."""
         raise NotImplementedError
 
     def _wait_for_turn(self) -> None:
@@ -70,9 +62,7 @@ class CopySearch:
         raise NotImplementedError
 
     def _owners(self, replicas: Replicas) -> Iterable[NodeId]:
-        """Returns the owners to ask about the slots that are stored on the nodes `replicas`. The result is empty if an owner
-        whose answer is needed is down.
-        """
+        """Returns the owners to ask, or none if an owner whose answer is needed is down."""
         raise NotImplementedError
 
     def _is_same(self, owner: NodeId, row_key: bytes) -> None:
@@ -80,9 +70,7 @@ class CopySearch:
         raise NotImplementedError
 
     def _differs(self, row_key: bytes, theirs: bytes) -> None:
-        """Handles the answer that an owner has another record of the row than this node. `theirs` is that record, or b"" if
-        the owner has none.
-        """
+        """Handles the answer that an owner has another record, `theirs`, which is b"" if it has none."""
         raise NotImplementedError
 
     def _unreadable(self) -> bool:
@@ -96,9 +84,7 @@ class CopySearch:
     # -- the search
 
     def _search(self, wanted: bytes) -> None:
-        """Goes through the slots for which `wanted` has a 1, page by page, and asks the owners about this node's copies. It
-        repeats each page until `_is_left` is false for all its rows, and returns after the last page.
-        """
+        """Searches the slots for which `wanted` has a 1. It repeats each page until none of its rows is left."""
         self._wait_for_turn()
         self._wait_for_writes()
         pauses = Pauses()
@@ -118,22 +104,16 @@ class CopySearch:
                 self._wait_for_turn()
 
     def _wait_for_writes(self) -> None:
-        """Waits until all requests that this node has sent to peers so far are answered or have failed.
-
-        One of them may be a write that fails to reach an owner. That owner later gets the write from this node's copy, so the
-        search must not delete the copy before the failure is known (R4).
-        """
+        """Waits until all earlier requests have ended, because a write that fails needs this node's copy for its hint (R4)."""
         last_request = self._peers.last_id
         while self._peers.has_pending(last_request):
             self._job.pause()
 
     def _next_page(self, keys: Range, failures: Iterator[int]) -> tuple[list[tuple[bytes, bytes]], int]:
-        """Lists the first page of this node's rows in the range `keys`. Returns a list of (row key, checksum), and the place
-        in the range at which the next page begins.
+        """Returns the (row key, checksum) pairs of the range's first page, and the position of the next page.
 
-        It retries as long as the page cannot be read from the disk. `failures` counts such failures over the whole search.
-        After TRIES_MAX failures, it narrows the page to a single slot. If that slot fails too, `_unreadable` decides whether
-        to skip it.
+        It retries a page that cannot be read. After TRIES_MAX `failures` in the whole search, it narrows the page to one
+        slot.
         """
         (start, end, wanted) = keys
         is_one_slot = False
@@ -150,10 +130,8 @@ class CopySearch:
                 self._job.sleep(RETRY_MS)
 
     def _ask_owners(self, digests: dict[bytes, bytes]) -> bool:
-        """Asks the owners, in parallel, whether their records have the same checksums as this node's. `digests` maps row keys
-        to this node's checksums. Each answer goes to `_is_same` or `_differs`.
-
-        Returns True if at least one owner was asked, and every asked owner has answered for all its rows.
+        """Sends the owners this node's checksums, by row key. Returns whether any owner was asked, and all have answered in
+        full.
         """
         by_owner: dict[tuple[NodeId, bytes], list[bytes]] = {}  # and by bucket: a frame has rows of one
         for row_key in digests:
@@ -178,12 +156,7 @@ class CopySearch:
             raise PeerDown
 
     def _take_answer(self, owner: NodeId, row_keys: list[bytes], parts: Iterator[dict[int, bytes | None]]) -> bool:
-        """Passes an owner's answer about each row key to `_is_same` or `_differs`. Returns False if the owner has refused to
-        answer for any row.
-
-        `parts` yields the pieces of the answer. Each maps indexes in `row_keys` to the owner's differing record, or to None
-        for a refusal. For a row that is in no piece, the owner has the same record as this node.
-        """
+        """Passes an owner's answers to `_is_same` or `_differs`. Returns False if it has refused any row."""
         same = dict(enumerate(row_keys))
         is_complete = True
         for at, theirs in chain.from_iterable(part.items() for part in parts):

@@ -30,11 +30,7 @@ from ringwise.core.sink import Sink, Then
 
 
 class GivenUpSlots(CopySearch):
-    """Searches some hash slots for records that this node has and the other owners lack, and brings those records to them.
-
-    That is needed in two cases. This node gives up a slot because the replication factor N becomes smaller. Or another owner
-    of one of this node's slots was removed from the cluster, and cannot hand over its own data.
-    """
+    """Brings the other owners what they lack of the slots that this node gives up, or has shared with a removed owner."""
 
     def __init__(self, shared: SharedState, hints: HintedHandoff, settle: Callable[[bytes, Sink], None]) -> None:
         """Sets up the search. `settle` is used for keys with linearizable consistency. It takes such a key, and runs a Paxos
@@ -52,9 +48,7 @@ class GivenUpSlots(CopySearch):
 
     @property
     def present(self) -> list[Replicas]:
-        """Returns the replica sets of the slots that have to be searched now. These are the slots that this node is giving
-        up, or that it shared with a removed owner. The list is empty if there is nothing to hand over.
-        """
+        """Returns the replica sets of the slots that have to be searched now."""
         if self._present[0] != self._topology.epoch:
             self._present = self._topology.epoch, self._find_present()
         return self._present[1]
@@ -67,9 +61,6 @@ class GivenUpSlots(CopySearch):
         return [replicas for replicas in self._topology.sets if replicas.gives_up and replicas.leaving == me]
 
     def _plan(self) -> float:
-        """Begins a new search if the slots to hand over have changed, and cancels the search if there are no such slots.
-        Returns infinity as the time of the next call, because only a change of the topology requires another call.
-        """
         topology = self._topology
         given_up = self.present
         if not given_up:
@@ -138,11 +129,7 @@ class GivenUpSlots(CopySearch):
             self._brought.add(row_key)
 
     def _has_loaded(self, search: object, row_key: bytes, theirs: bytes) -> None:
-        """Resumes `_differs` for a key, now that this node's record of the key is loaded from disk. `theirs` is another
-        owner's differing record. Does nothing if `search` is no longer the present search, or if the key's bucket is gone.
-
-        It does not wait for the search to come back to the key, because a small cache could have evicted the record by then.
-        """
+        """Resumes `_differs` at once, because a small cache could evict the record before the search comes back to it."""
         if search == self._job.purpose and row_key[:BUCKET_BYTES] in self._live:
             self._differs(row_key, theirs)
 

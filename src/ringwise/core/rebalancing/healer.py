@@ -28,16 +28,10 @@ RECENT_MS = 4_000.0  # A report, or the request of an empty node, counts for so 
 
 
 class Healer:
-    """Watches the members that are down, and proposes to remove or replace them without an operator. That is called *healing*
-    (T10).
-
-    The callback `audit` writes each change to the audit log before the change is proposed. It may raise Overloaded.
-    """
+    """Proposes to remove or replace members that stay down. `audit` logs each change first, and may raise Overloaded."""
 
     def __init__(self, shared: SharedState, paxos: Paxos, space: Callable[[], tuple[int, int, int]]) -> None:
-        """Starts the timer that watches the members. `space` returns the free, reserved and stored bytes of this node's disk
-        (S12).
-        """
+        """`space` returns the free, reserved and stored bytes of this node's disk (S12)."""
         self._peers = shared.peers
         self._topology = shared.topology
         self._store = shared.store
@@ -57,20 +51,13 @@ class Healer:
         shared.timers.add(self._go_on)
 
     def note_applicant(self, applicant: Member) -> None:
-        """Remembers a node without data that has asked to join, if that node asks to take the place of an existing member.
-        Healing may then replace the member by that node.
-        """
+        """Remembers an empty node that asks for the place of a member."""
         document = self._topology.document
         if document is not None and (member := claimed_by(document, applicant)) is not None:
             self._applicants[member.id] = applicant, self._now.now_ms
 
     def can_refill(self) -> bool:
-        """Returns whether a member that is down may discard its data and copy it anew, if it comes back with an outdated data
-        directory.
-
-        That has three conditions. Healing is on. All members that are down are on one machine. And those members cannot have
-        acknowledged a write that the other members lack.
-        """
+        """Returns whether a member that comes back with an outdated data directory may discard it, and copy its data anew."""
         document = self._topology.document
         if document is None or not document.heal_after_s:
             return False
@@ -110,11 +97,7 @@ class Healer:
         return self._counted_ms + INTERVAL_MS
 
     def _propose_delay(self, delay_s: int) -> None:
-        """Proposes to the cluster that healing begins after a member has been down for `delay_s` seconds. The value comes
-        from this node's option `--heal-after`, and 0 turns healing off.
-
-        Does nothing while another proposal is under way, or while no majority is up.
-        """
+        """Proposes the delay of `--heal-after`, unless another proposal is under way or no majority is up."""
         if not self._is_busy and self._is_majority_up():
             self._propose(
                 partial(set_delay, delay_s=delay_s), f"heal {delay_s}s" if delay_s else "heal off", "--heal-after"
@@ -165,9 +148,7 @@ class Healer:
             self._propose(change, f"{step.command} {names_of(step.members)}", "healing")
 
     def _propose(self, change: Change, command: str, reason: str) -> None:
-        """Writes a line to the audit log, and proposes the change of the topology. As with an operator's command, nothing is
-        proposed if the audit log has no room for the line.
-        """
+        """Proposes a change, but only if the audit log has room for its line, as with an operator's command."""
 
         def decided(result: Document | ProposalFailed) -> None:
             self._is_busy = False
@@ -179,9 +160,7 @@ class Healer:
             self._paxos.propose(change, decided, self._now.now_ms)
 
     def _log(self, event: str, **fields: str) -> bool:
-        """Writes an event to the audit log, and returns whether that has succeeded. An overloaded log drops the event, and
-        counts the loss itself.
-        """
+        """Returns whether the audit log has taken the event. An overloaded log counts the loss itself."""
         try:
             self.audit(event, **fields)
         except Overloaded:
@@ -210,11 +189,7 @@ class Healer:
 
 
 def _time_text(wait_ms: float) -> str:
-    """Returns a rough phrase for a remaining wait, such as "within 5 minutes".
-
-    The wait is rounded up to minutes or hours. The phrase is part of a warning that is logged whenever its text changes, so
-    an exact time would flood the log.
-    """
+    """Returns a rough phrase such as "within 5 minutes". An exact time would flood the log, which gets each new warning."""
     minutes = ceil(wait_ms / 60_000)
     if minutes > 120:
         return f"within {ceil(minutes / 60)} hours"

@@ -39,10 +39,8 @@ class Remedy(NamedTuple):
 
 
 def set_delay(document: Document, delay_s: int) -> Document | None:
-    """Returns the next topology document, with a new delay for healing. *Healing* removes or replaces members without an
-    operator, once they have been down for `delay_s` seconds. A delay of 0 turns healing off.
-
-    Returns None if `document` already has this delay. Raises ChangeRefused for a delay that is out of range.
+    """Returns the next document with this delay, or None if it has it already. A delay of 0 turns healing off. Raises
+    ChangeRefused if the delay is out of range.
     """
     if document.heal_after_s == delay_s:
         return None
@@ -52,11 +50,7 @@ def set_delay(document: Document, delay_s: int) -> Document | None:
 
 
 def claimed_by(document: Document, applicant: Member) -> Member | None:
-    """Returns the member that `applicant`, a new node without data, asks to replace, or None if there is no such member.
-
-    The member must be in the applicant's data centre, and have the applicant's name. If the applicant has no name, their
-    addresses must be equal instead.
-    """
+    """Returns the member of the same data centre that has the name of this empty node, or else its address if it has no name."""
     for member in document.members:
         is_meant = member.name == applicant.name if applicant.name else member.address == applicant.address
         if is_meant and member.id != applicant.id and member.dc == applicant.dc:
@@ -65,31 +59,22 @@ def claimed_by(document: Document, applicant: Member) -> Member | None:
 
 
 def may_return(document: Document, former: Former, address: tuple[str, int]) -> bool:
-    """Returns whether a former member that turns up at this address may join the cluster again, with an empty data directory.
+    """Returns whether a former member at this address may join again, with an empty data directory.
 
-    That requires *healing*, the automatic removal or replacement of dead members, to be on. A member may then return if
-    healing, and not an operator, has removed it. It may also return if a node with the same name has replaced it at this very
-    address, because then somebody has put the machine's old disk back.
+    With healing on, it may if healing has removed it. It also may if a node of its name has replaced it at this very address,
+    because then somebody has put the old disk back.
     """
     is_put_back = any((each.name, each.address) == (former.name, address) for each in document.members)
     return bool(document.heal_after_s) and (former.how == GIVEN_UP or (former.how == REPLACED and is_put_back))
 
 
 def is_upgrading(topology: Topology) -> bool:
-    """Returns whether an upgrade is under way: some member supports a newer data format than the cluster uses. The cluster
-    does not remove or replace dead members automatically during an upgrade.
-    """
+    """Returns whether some member supports a newer format than the cluster uses. Healing waits meanwhile."""
     return any(topology.formats.get(node, 0) > topology.format for node in topology.members)
 
 
 def can_refill(document: Document, absent: Collection[NodeId]) -> bool:
-    """Returns whether the `absent` members could start empty and copy their data anew, without the loss of an acknowledged
-    write.
-
-    The automatic replacement of dead members (healing) must be on. Three more conditions apply to the absent members together
-    with all other members that lack their data. These members must all be on one machine. They must be too few to acknowledge
-    a write by themselves. They must also be few enough to be replaced without `ringwise recover`.
-    """
+    """Returns whether healing is on, and the `absent` members could start empty without the loss of an acknowledged write."""
     without_data = _without_data(document, absent)
     if not document.heal_after_s or len(set(map(machine_of, without_data))) != 1:
         return False
@@ -97,12 +82,8 @@ def can_refill(document: Document, absent: Collection[NodeId]) -> bool:
 
 
 def next_step(document: Document, absent: Collection[NodeId], reports: Mapping[NodeId, Absence]) -> Remedy:
-    """Returns what the cluster should do automatically about the `absent` members, and how long it still has to wait before
-    it acts.
-
-    If new, empty nodes have asked to replace some absent members, the remedy is to replace those members. Otherwise the
-    remedy is to remove all absent members. Raises ChangeRefused, with the reason, if the remedy is not safe. `reports` has
-    the recent reports of the live members about who is down.
+    """Returns the remedy for the `absent` members: to replace those for which empty nodes have asked, or else to remove all.
+    Raises ChangeRefused if that is not safe. `reports` has the recent reports of the live members.
     """
     down = [member for member in document.members if member.id in absent]
     without_data = _without_data(document, absent)
@@ -128,19 +109,13 @@ def next_step(document: Document, absent: Collection[NodeId], reports: Mapping[N
 
 
 def _without_data(document: Document, absent: Collection[NodeId]) -> list[Member]:
-    """Returns the members that cannot provide their data. These are the `absent` members, the members that are still copying
-    their data from others, and removed members that the document still lists as owners of slots.
-    """
+    """Returns the members that are absent, are still copying their data, or are removed but still listed as owners."""
     lacking = document.former_ids.union(absent, document.bootstrapping)
     return [member for member in document.members if member.id in lacking]
 
 
 def _check_one_machine(down: Sequence[Member], without_data: Sequence[Member]) -> None:
-    """Raises ChangeRefused unless all members in `down` and in `without_data` are on one and the same machine.
-
-    The cluster may give up only one machine automatically. Two silent machines could be alive behind a network partition, and
-    could still acknowledge writes together.
-    """
+    """Raises ChangeRefused unless all these members are on one machine. Two could be cut off, and still take writes together."""
     if (count := len(set(map(machine_of, down)))) > 1:
         raise ChangeRefused(f"they are on {count} machines, which may only be cut off, and may still take writes")
     if earlier := [each for each in without_data if machine_of(each) != machine_of(down[0])]:
@@ -165,10 +140,8 @@ def _is_quorum(document: Document, without_data: Sequence[Member]) -> bool:
 def _agreeing_reports(
     document: Document, absent: Collection[NodeId], reports: Mapping[NodeId, Absence]
 ) -> dict[NodeId, Absence]:
-    """Returns the report of each member that is neither absent nor removed. A report names the members that its sender finds
-    down.
-
-    Raises ChangeRefused unless each of these senders has named exactly the `absent` members, under the epoch of `document`.
+    """Returns the reports of all live members. Raises ChangeRefused unless each names exactly the `absent` ones, in this
+    epoch.
     """
     others = [member for member in document.members if member.id not in document.former_ids.union(absent)]
     agreeing = {
@@ -182,11 +155,7 @@ def _agreeing_reports(
 
 
 def _check_heirs(document: Document, down: Sequence[Member], reports: Mapping[NodeId, Absence]) -> None:
-    """Raises ChangeRefused unless the remaining members can take over the data of the members in `down`.
-
-    Enough machines and racks must remain to keep the copies of each key apart. The members that would get the data must also
-    have room for it, according to the disk usage in their `reports`.
-    """
+    """Raises ChangeRefused unless enough machines and racks remain to keep the copies apart, and their disks have the room."""
     lost = machine_of(down[0])
     copies = max(1, *(copies_in(rules.n, lost.dc) for rules in document.buckets))
     left = [each for each in document.members if each.dc == lost.dc and each.weight and each.id in reports]

@@ -61,9 +61,7 @@ Step: TypeAlias = Callable[[Document, NodeId], Document | None]
 
 
 class _Part(NamedTuple):
-    """Has what a topology document asks this node to do. A large cluster has thousands of routes, so this is looked up once
-    for each document.
-    """
+    """What a document asks this node to do. It is looked up once, because a large cluster has thousands of routes."""
 
     epoch: int
     taken_over: list[Replicas]  # it answers reads, and the earlier owner still gets the writes
@@ -73,11 +71,7 @@ class _Part(NamedTuple):
 
 
 class Rebalancing:
-    """Proposes the next steps of the slot moves in which this node takes part.
-
-    A *step* is a change of the topology document, such as "this node starts to copy its new slots". The members decide each
-    proposed document by Paxos. A *new owner* is a node to which a slot moves.
-    """
+    """Proposes this node's next *step*: a change of the topology document, such as "this node starts to copy its slots"."""
 
     def __init__(
         self,
@@ -87,10 +81,8 @@ class Rebalancing:
         given_up: GivenUpSlots,
         when_quiescent: Callable[[Callable[[], None]], None],
     ) -> None:
-        """Starts the timer that looks for the next step.
-
-        `when_quiescent(callback)` calls `callback` once this node has no more data or hints that other nodes may lack
-        (core/tombstones/quiescence.py). A node that leaves the cluster waits for that moment.
+        """`when_quiescent` calls back once this node has no data or hints that others may lack. A node that leaves waits for
+        that.
         """
         self._shared = shared
         self._peers = shared.peers
@@ -168,12 +160,7 @@ class Rebalancing:
         return None
 
     def _tell(self, document: Document, step: Step) -> None:
-        """Announces this node's next step to the other new owners, so that whichever node proposes first can include the step
-        in its document.
-
-        Only the steps in `JOINT_STEPS` are announced, because only they can share a document. Each is announced once. If the
-        proposer has missed the message, the step goes into a later document.
-        """
+        """Announces a joint step once to the other new owners. If the proposer misses it, the step goes into a later document."""
         move = NextMove(document.epoch, step.__name__)
         is_new = self._next_moves.get(self._peers.me) != move
         if is_new and move.step in JOINT_STEPS:
@@ -182,8 +169,8 @@ class Rebalancing:
                 self._peers.post_over_any_link(node, move)
 
     def _yields_ms(self, document: Document) -> float:
-        """Returns how long this node delays its proposal in favour of others. The delay grows with each node of a smaller id
-        that has announced a step for the same document.
+        """Returns how long this node waits in favour of the nodes with smaller ids that have announced a step for this
+        document.
         """
         me = self._peers.me
         earlier = sum(node < me and move.epoch == document.epoch for node, move in self._next_moves.items())
@@ -218,11 +205,8 @@ class Rebalancing:
         return record is None or is_tentative(record)
 
     def _stays(self, document: Document) -> bool:
-        """Returns whether this node should ask to remain a member, although the topology marks it as lost and due for
-        replacement.
-
-        The node should ask once it has been in contact with a majority of the Paxos voters for `BACK_MS` without a break. To
-        measure that time, each call notes whether the contact exists.
+        """Returns whether this node is declared lost, but has reached a majority of the voters for BACK_MS. Each call
+        measures that.
         """
         if self._peers.me not in document.lost or sum(map(self._peers.is_up, document.voters)) < document.majority():
             self._back_ms = None
@@ -239,18 +223,11 @@ class Rebalancing:
             self._conditions.clear("removal_waits")
 
     def _can_plan(self, document: Document) -> bool:
-        """Returns whether slot moves may be planned now. Planning has to wait while a member is down that the topology marks
-        as lost.
-
-        An empty node may replace that member, and the replacement would not copy the slots that have moved in the meantime.
-        """
+        """Returns whether all members that are declared lost are up. A replacement would not copy slots that move meanwhile."""
         return all(map(self._peers.is_up, document.lost))
 
     def _depart(self, since: int) -> None:
-        """Proposes that this node leaves the cluster. It is called once the node has handed over all its data and hints.
-
-        Does nothing if the owners have changed after the epoch `since`, or another proposal is under way.
-        """
+        """Proposes that this node leaves, unless the owners have changed after the epoch `since`, or a proposal is under way."""
         self._leaves_since = 0  # if the proposal fails, the timer begins again
         document = self._topology.document
         if since == self._topology.changed_max and document is not None and not self._busy:
@@ -284,15 +261,11 @@ class Rebalancing:
         self._timer.wake()
 
     def _is_known(self, replicas: Replicas, *, by_majority: bool = False) -> bool:
-        """Returns whether enough owners in `replicas` have the topology document with the last change of owners. If too few
-        are known to have it, this method asks the remaining owners for their epochs.
+        """Returns whether enough of the earlier owners have the last change of owners. If not, it asks the others for their
+        epochs.
 
-        The owners that count are those from before the present move. By default, the owners without the document must be
-        fewer than a majority. With `by_majority`, a majority must have the document. Such a majority overlaps every majority
-        even after one owner has left.
-
-        The condition must hold for all owners together, and also for the owners in this node's data centre (T7). It counts as
-        met if all owners without the document have left the cluster.
+        By default, those without the document must be fewer than a majority. With `by_majority`, a majority must have it,
+        which overlaps every majority even after one owner has left. The same must hold within this node's data centre (T7).
         """
         local = self._topology.part(replicas, self._topology.datacenter)
         return self._is_known_to(replicas, by_majority) and self._is_known_to(local, by_majority)
@@ -313,12 +286,8 @@ class Rebalancing:
 
 
 def _after_steps(document: Document, steps: Mapping[NodeId, Step]) -> Document | None:
-    """Applies the changes in `steps` to the topology `document`, and returns the one document that results. Returns None if
-    nothing changes.
-
-    `steps` maps each node to a function that advances the node's slot moves. Each function is called only once, for all nodes
-    that have it. That saves time, because every call rebuilds the whole table of owners, and nearly all members have slot
-    moves after a member was removed.
+    """Returns one document with the steps of all these nodes, or None if nothing changes. Each function is called once for
+    all its nodes, because every call rebuilds the table of owners.
     """
     following = None
     for step in dict.fromkeys(steps.values()):

@@ -40,12 +40,7 @@ ASKED_SLOTS = 2048  # These take the owner about a millisecond.
 
 
 class SlotProofs:
-    """Proves to a former owner of a slot that a present owner has all of the former owner's records, so that the former owner
-    may drop the slot. Equal Merkle roots are the proof.
-
-    The class implements both sides. When a node stops storing a slot, each remaining owner notes its own Merkle root of that
-    slot, the *handover root*. The former owner later asks the owners for their present roots and their handover roots.
-    """
+    """Both sides of a proof: an owner's handover roots, and the questions of the node that has left."""
 
     def __init__(self, shared: SharedState) -> None:
         self._peers = shared.peers
@@ -59,11 +54,7 @@ class SlotProofs:
     # -- an owner
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """Notes the handover roots of the slots that other nodes have just stopped storing.
-
-        It also forgets the handover roots of slots that this node no longer stores, and the handover roots that it kept for
-        nodes that are no longer members.
-        """
+        """Notes the handover roots of slots that other nodes have just left, and forgets those of former slots and members."""
         if not change.moved:
             return
         topology = self._topology
@@ -94,8 +85,8 @@ class SlotProofs:
         self._leaving = dict(zip(compress(range(ALL_SLOTS), nodes), filter(None, nodes), strict=True))
 
     def answer(self, link: Link, question: GetRoots) -> None:
-        """Sends a peer this node's present Merkle root and its handover root for each slot that the peer asks about. A root
-        is 0 if this node does not store the slot, or does not know that root.
+        """Sends the present root and the handover root of each slot. A root is 0 if this node does not know it or lacks the
+        slot.
         """
         refusal = refusals.refuse_epoch(question.epoch, self._topology.epoch)
         slots = [] if refusal else [slot % ALL_SLOTS for slot in question.slots[:ASKED_SLOTS]]
@@ -109,12 +100,8 @@ class SlotProofs:
     # -- the node that has left
 
     def prove(self, job: Job, roots: dict[int, int], proved: dict[int, int]) -> None:
-        """Asks the live owners for their Merkle roots of the slots in `roots`, and adds each proved slot with its root to
-        `proved`.
-
-        `roots` maps slots to this node's own roots, none of which may be 0. A slot is proved if this node's root equals an
-        owner's present root or handover root. Raises RemoteFailed if an owner refuses or does not answer. The slots proved
-        until then stay in `proved`.
+        """Adds to `proved` each slot of `roots` whose root a live owner has or had. No root may be 0. Raises RemoteFailed,
+        after which the slots that were proved until then stay.
         """
         topology = self._topology
         by_owner: dict[NodeId, list[int]] = {}
@@ -129,9 +116,7 @@ class SlotProofs:
                         proved[slot] = roots[slot]
 
     def _ask(self, job: Job, owner: NodeId, slots: list[int]) -> Iterable[tuple[int, int, int]]:
-        """Asks an owner about these slots, and returns each slot with the owner's present Merkle root and its handover root.
-        Raises RemoteFailed.
-        """
+        """Returns each slot with the owner's present root and its handover root. Raises RemoteFailed."""
         with closing(Remote(job, owner, self._peers.timeout_ms, partial(self._check_up, owner))) as remote:
             reply = remote.ask(GetRoots, RootsReply, slots)()
         if reply.refused:

@@ -68,21 +68,12 @@ class _Proofs:
 
 
 class SurplusCopies(CopySearch):
-    """Deletes *surplus copies*: the records that this node still has of slots that now belong to other nodes.
-
-    It searches for such records after each change of the owners, and deletes them only once an owner has them. It *drops* a
-    slot as a whole if an owner *proves*, by an equal Merkle root, that it has all records of the slot. It compares the other
-    slots key by key.
-    """
+    """Deletes, after each change of the owners, the records of slots that now belong to other nodes."""
 
     def __init__(
         self, shared: SharedState, hints: HintedHandoff, proofs: SlotProofs, voted_slots: Callable[[], list[int] | None]
     ) -> None:
-        """Sets up the search.
-
-        `voted_slots` returns the slots in which this node keeps Paxos votes on transactions (R12), or None if it does not
-        know them yet.
-        """
+        """`voted_slots` returns the slots in which this node keeps votes (R12), or None if it does not know them yet."""
         super().__init__(shared)
         self._hints = hints
         self._proofs = proofs
@@ -95,9 +86,7 @@ class SurplusCopies(CopySearch):
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether the search for surplus copies has finished since the last change of the owners, so that no copy is
-        left that the owners may lack (V8).
-        """
+        """Returns whether the search has finished since the last change of the owners (V8)."""
         return self._searched == self._topology.changed_max
 
     def _plan(self) -> float:
@@ -127,12 +116,8 @@ class SurplusCopies(CopySearch):
     # -- whole slots
 
     def _drop_slots(self, wanted: bytes) -> None:
-        """Drops those wanted slots for which an owner gives a proof. `wanted` has a byte for each slot, which is 1 if the
-        slot is wanted.
-
-        The method retries the slots that cannot be dropped yet. It gives up when it has dropped no slot for `POSTPONE_MS`. It
-        also gives up if a try drops nothing while this node has hints for a member that is down. The caller then compares the
-        remaining slots key by key.
+        """Drops the wanted slots that have a proof. It gives up after POSTPONE_MS without a drop, or if hints wait for a dead
+        member.
         """
         self._wait_for_turn()
         self._wait_for_writes()
@@ -151,11 +136,7 @@ class SurplusCopies(CopySearch):
                 self._job.sleep(RETRY_MS)
 
     def _drop_some(self, slots: list[int]) -> list[int]:
-        """Asks the owners for proofs for these slots, and drops each proved slot whose records this node no longer needs.
-
-        Returns the slots that are worth another try: those that could not be dropped yet, and those about which no owner has
-        answered.
-        """
+        """Asks for proofs, and drops the proved slots that are free. Returns the slots that are worth another try."""
         tree = self._store.tree
         free = self._free_among(slots)
         roots = {slot: tree.roots[slot] for slot in free if tree.roots[slot]}
@@ -176,14 +157,8 @@ class SurplusCopies(CopySearch):
         return [slot for slot in slots if slot not in settled or slot in proofs.roots]
 
     def _approve(self, proofs: _Proofs, slots: Sequence[int]) -> list[int]:
-        """Returns those of the slots that may be dropped now, and counts them as dropped. A slot qualifies if this node no
-        longer needs its records, and if its Merkle root and its owners are unchanged since the proof.
-
-        Before the first drop, this node takes a new id under which it counts its writes in version vectors. Under the old id,
-        it could reuse the version number of a dropped record (V2).
-
-        The store calls this method when the Merkle tree includes all writes. The store then drops the returned slots before
-        any other code can run.
+        """Returns the slots that may be dropped now, and counts them as dropped. The store calls it with all writes folded
+        into the tree, and drops these slots before any other code runs.
         """
         roots = self._store.tree.roots
         changed = self._topology.changed
@@ -202,13 +177,8 @@ class SurplusCopies(CopySearch):
         return approved
 
     def _free_among(self, slots: Sequence[int]) -> list[int]:
-        """Returns those of the slots that have a complete Merkle tree, and whose records this node no longer needs.
-
-        A backup, a hint or a Paxos vote may need the records. So may an ordinary write that has reached a linearizable key,
-        and still waits for a decision by consensus.
-
-        The result is empty if the store has failed, if the hints or votes are not loaded yet, or if there are too many hints
-        to check.
+        """Returns the slots with a complete tree whose records no backup, hint, vote or late write needs. If that cannot be
+        told now, it returns none.
         """
         hints = self._hints
         late = self._shared.late_writes.keys

@@ -55,12 +55,10 @@ PATIENCE_ROUNDS = 6  # A peer that lacks much gets so many rounds to make progre
 
 
 class Round:
-    """Is one round of anti-entropy, which compares this node with its peers, one after another."""
+    """One round of anti-entropy, which compares this node with its peers in random order."""
 
     def __init__(self, shared: SharedState, repair: AntiEntropy, report: RoundReport | None) -> None:
-        """Chooses the peers of the round, in random order. `report` collects the slots that the round fails to compare.
-        `report` is None unless an operator has asked for the round.
-        """
+        """`report` collects the slots that were not compared. It is None unless an operator has asked for the round."""
         self._shared = shared
         self._peers = shared.peers
         self._topology = shared.topology
@@ -110,9 +108,7 @@ class Round:
             self.current = None
 
     def leave_out(self, peer: NodeId, reason: Reason, slots: Iterable[int] | None = None) -> None:
-        """Records in the round's report, if it has one, that slots were not compared with a peer. By default, these are all
-        slots of the round that both nodes own.
-        """
+        """Reports that slots were not compared with a peer. By default, these are all shared slots of the round."""
         if self._report is None:
             return
         if slots is None:
@@ -123,11 +119,10 @@ class Round:
         self._report.leave_out(peer, reason, slots)
 
     def peer_lacks(self, peer: NodeId, key: DifferingKey) -> None:
-        """Notes that a peer lacks a key of a `memory` bucket, which is a cache whose owners evict keys independently. Evicts
-        this node's copy of the key once a majority of the owners in some data centre lacks the key.
+        """Notes that a peer lacks a cached key, and evicts this node's copy once a majority of some data centre lacks it.
 
-        That majority may have acknowledged a later write, evicted the key, and lost the hint for this node. So this node's
-        copy may be outdated (S7). A linearizable key is never evicted, nor is a record above the bucket's mark.
+        That majority may have acknowledged a later write, evicted the key, and lost the hint for this node (S7). A
+        linearizable key is never evicted, nor is a record above the bucket's mark.
         """
         lacking = (*self._lacking.get(key.local, ()), peer)
         self._lacking[key.local] = lacking
@@ -161,12 +156,7 @@ class PeerRepair:
         self.reached = 0  # the slots are compared in ascending order, and this is the present one
 
     def run(self) -> None:
-        """Compares the slots that both nodes own with the peer, and exchanges the records that differ. If the peer lacks many
-        records, the comparison may stop early, because the peer copies them more cheaply in its own round.
-
-        The keys of `memory` buckets (caches) are in no Merkle tree. They are compared afterwards, if an operator has asked
-        for that or a write to them may have been missed. Raises RemoteFailed if the comparison has to be given up.
-        """
+        """Compares the shared slots and then the caches, and exchanges the records that differ. Raises RemoteFailed."""
         round_ = self._round
         eviction = self._repair.eviction
         compared = eviction.compared  # A later call of `doubt` makes this set void.
@@ -188,9 +178,7 @@ class PeerRepair:
             compared.add(self.peer)
 
     def close(self) -> None:
-        """Deletes this object's references to its helper objects, which refer back to it. Without these reference cycles the
-        memory is freed at once, and need not wait for Python's garbage collector, which a node seldom runs.
-        """
+        """Breaks the reference cycles with the helper objects, because a node seldom runs the garbage collector."""
         del self._remote, self._pace, self.copy, self._sync, self.exchange
 
     def _compare_caches(self) -> None:
@@ -203,11 +191,8 @@ class PeerRepair:
             self._remote.pause()  # a page takes a millisecond or two
 
     def _take(self, found: Finding) -> None:
-        """Processes `found`, the result of one request to the peer. It updates the statistics, reports the slots that could
-        not be compared, and queues the keys that differ.
-
-        It then exchanges the records of the keys that have been queued long enough to rule out a write in flight. Finally, it
-        waits until the node's time budget for background work allows the next request (S5).
+        """Queues the differing keys of a finding, exchanges those that are due, and waits for the budget of background work
+        (S5).
         """
         self._tally.differing += found.copied
         if found.left_out:
@@ -250,11 +235,8 @@ class AntiEntropy:
         holds_up: Callable[[NodeId], bool],
         convert: Callable[[bytes], None],
     ) -> None:
-        """Sets up the periodic rounds.
-
-        `holds_up(peer)` tells whether this node must not list its keys for that peer yet, for example because transactions
-        from before a change of owners are unfinished. `convert(row_key)` is called for a linearizable key whose copies differ
-        and cannot be merged, so that consensus can make them equal (V10).
+        """`holds_up` is passed to `HashResponder`. `convert` gets the row key of a linearizable key whose copies cannot be
+        merged, so that consensus makes them equal (V10).
         """
         self._shared = shared
         self._topology = shared.topology
@@ -276,9 +258,7 @@ class AntiEntropy:
         self._timer = self.job.timer
 
     def begin(self, slot: int | None = None) -> None:
-        """Begins a round that an operator has asked for, on all slots or on one, with a new `report`. A round that is under
-        way is cancelled.
-        """
+        """Begins a round for an operator, on all slots or on one, and cancels the round that is under way."""
         self.eviction.doubt()
         self.report = RoundReport(slot, before=replace(self.tally))
         self._begin_round(self.report)
@@ -310,11 +290,8 @@ class AntiEntropy:
             self.report.tally = self.tally.since(self.report.before)
 
     def catches_up(self, peer: NodeId, position: int) -> bool:
-        """Notes that a peer lacks many records from `position` in the key space onwards. Returns True if this node should
-        leave those records to the peer, which copies them more cheaply in its own anti-entropy.
-
-        Returns False if the peer's position has not advanced for `PATIENCE_ROUNDS` repair intervals. This node then has to
-        send the records itself.
+        """Notes that a peer lacks many records from `position` on, and returns whether to leave their copying to that peer.
+        The answer is False once the position has not advanced for PATIENCE_ROUNDS.
         """
         before, since_ms = self.behind.get(peer, (-1, self._now.now_ms))
         if self._now.now_ms - since_ms > PATIENCE_ROUNDS * self._config.repair_interval_ms:
@@ -329,19 +306,15 @@ class AntiEntropy:
 
     @property
     def running(self) -> bool:
-        """Returns whether a round is under way."""
         return self.round is not None
 
     @property
     def is_requested(self) -> bool:
-        """Returns whether a round that an operator has asked for is under way."""
         return self.round is not None and self.round.is_requested
 
     @property
     def percent(self) -> int:
-        """Returns the progress of the round that an operator has asked for, in percent. It is 100 only if no such round is
-        under way.
-        """
+        """Returns the progress of the round that an operator has asked for. It is 100 only if none is under way."""
         if self.round is None or not self.is_requested:
             return 100
         done: float = self.round.peer_count - len(self.round.waiting)
@@ -351,7 +324,6 @@ class AntiEntropy:
 
     @property
     def with_peer(self) -> NodeId | None:
-        """Returns the peer with which this node is comparing its data, or None if there is none at the moment."""
         return None if self._current is None else self._current.peer
 
     @property
@@ -360,12 +332,7 @@ class AntiEntropy:
         return self._store.tree.ready.count(1, 0, self._topology.slots)
 
     def _holds_records(self) -> bool:
-        """Returns whether anti-entropy has a record in transit: on the way between this node and a peer, or waiting for the
-        disk.
-
-        Tombstones must not be collected meanwhile, because an old record that arrives afterwards would bring a deleted key
-        back (V8).
-        """
+        """Returns whether a record is in transit, which could bring a deleted key back after its tombstone is gone (V8)."""
         return self._current is not None and bool(self._current.exchange.batch or self._current.copy.is_copying)
 
     @property

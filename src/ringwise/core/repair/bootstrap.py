@@ -51,12 +51,7 @@ COLLECTIONS_AT_ONCE = 16  # To store so many takes the event loop one or two mil
 
 
 class Bootstrap:
-    """Copies the data of the slots that this node is to own from their present owners, the *donors*. It works for as long as
-    the topology has such slots.
-
-    The copying proceeds in *rounds* of consecutive slots. A large collection arrives in *pages*, which are pieces with some
-    of its members. The collection itself is stored only once all its pages are on the disk.
-    """
+    """Copies the slots that this node is to own, for as long as the topology has such slots."""
 
     def __init__(self, shared: SharedState, responder: HashResponder, catch_up: CatchUp, eviction: Eviction) -> None:
         self._shared = shared
@@ -113,9 +108,7 @@ class Bootstrap:
 
     @property
     def is_done(self) -> bool:
-        """Returns whether this node has copied all data of the slots that it is taking over, and has it on its disk. Returns
-        False if there are no such slots.
-        """
+        """Returns whether this node has slots to take over, and has all their data on its disk."""
         store = self._store
         if not self.active or self._synced_from is None or store.failed or self.job.purpose != self._purpose:
             return False
@@ -159,11 +152,8 @@ class Bootstrap:
 
     @property
     def _purpose(self) -> object:
-        """Returns a value that identifies the present task of copying. The copying starts again whenever this value changes.
-
-        The value changes when the slots to copy change. It changes when a bucket is emptied, as by FLUSHDB, because the data
-        copied before are then obsolete (T5). It also changes if the slots were assigned to other nodes for a while, because
-        this node has then missed writes.
+        """Returns a value whose change starts the copying again. That happens if the slots change, if a bucket is flushed
+        (T5), or if the slots belonged to other nodes for a while, so that this node has missed writes.
         """
         return self.slots, self._since, self._buckets.void_count
 
@@ -206,10 +196,7 @@ class Bootstrap:
         self._synced_from = log_offset
 
     def _copy_round(self, donors: Sequence[Donor], slots: int) -> int:
-        """Copies one round from these donors. `slots` is the number of consecutive slots in the round.
-
-        Returns the number of slots for the next round, chosen so that their data fill about a sixteenth of the memtable.
-        """
+        """Copies so many consecutive `slots` from these donors, and returns the number of slots for the next round."""
         end_slot = min(ALL_SLOTS, min(each.next_slot for each in donors) + slots)
         before_bytes = sum(each.sent_bytes for each in donors)
         for donor in donors:
@@ -220,9 +207,7 @@ class Bootstrap:
         return max(1, min(ROUND_SLOTS_MAX, int(slots * growth)))
 
     def _staged_roots(self) -> dict[int, int]:
-        """Returns, by slot, the XOR of the Merkle hashes of the large collections that are received but not stored yet. This
-        node's Merkle root of the slot will change by that value when the collections are stored.
-        """
+        """Returns, by slot, what the received large collections will add to the Merkle root once they are stored."""
         roots: dict[int, int] = {}
         for donor in self.donors.values():
             for slot, root in donor.ingestion.staged_roots.items():
@@ -230,10 +215,10 @@ class Bootstrap:
         return roots
 
     def _store_collections(self) -> bool:
-        """Stores the received large collections whose pages are on the disk by now, and returns whether there were any.
+        """Stores the large collections whose pages are on the disk by now, and returns whether there were any.
 
-        If a collection cannot be stored, it is requested again from every donor of its slot. That is needed because this node
-        may have skipped the slot at the other donors, whose Merkle roots matched its own with this collection counted in.
+        One that fails is fetched from every donor, because this node may have skipped its slot at the others, with this
+        collection counted in its Merkle root.
         """
         has_stored = False
         for donor in self.donors.values():
@@ -246,11 +231,7 @@ class Bootstrap:
         return has_stored
 
     def _choose_donors(self, replicas: Replicas, slots: Sequence[int]) -> None:
-        """Chooses the donors for these slots among `replicas`, the nodes that store the slots.
-
-        If this node takes the place of an owner, that leaving owner is the only donor. All owners that have the data are
-        donors if no owner leaves, if the leaving owner is down, or if it cannot read all its records.
-        """
+        """Chooses the owner that leaves as the only donor. If there is none, or it is down or damaged, all owners are donors."""
         leaving = replicas.leaving
         peers = replicas.serving
         if leaving is not None and self._peers.is_up(leaving):
@@ -266,12 +247,7 @@ class Bootstrap:
                 donor.add(replicas, slots)
 
     def _has_enough(self) -> bool:
-        """Returns whether this node has finished copying each slot from enough donors to have every write that a majority
-        acknowledged.
-
-        Returns False while a received large collection is not stored yet. This node may have skipped that collection's slot
-        at other donors, because it counted the collection as stored when it compared Merkle roots.
-        """
+        """Returns whether each slot is copied from enough donors, and all received large collections are stored."""
         return not self._has_staged_collections() and all(map(self._is_copied, self.slots))
 
     def _has_staged_collections(self) -> bool:
@@ -284,12 +260,7 @@ class Bootstrap:
         return self._are_enough(replicas, done, whole) and self._are_enough(local, done, whole)  # T7
 
     def _are_enough(self, replicas: Replicas, done: set[NodeId], whole: set[NodeId]) -> bool:
-        """Returns whether this node has copied from enough donors for the slots that the nodes in `replicas` store.
-
-        `done` has the donors from which the copying has finished. `whole` has those of them that could read all their
-        records. It is enough if `whole` includes the owner whose place this node takes, or a majority of the owners. It is
-        also enough if `done` includes every other owner that has the data.
-        """
+        """Returns whether the donors that are `done` are enough. `whole` has those of them that could read all their records."""
         count = len(replicas.owners)
         # A majority, and not only as many as see each acknowledged write. Otherwise N could grow twice while a majority of the
         # first owners still follows an older document.

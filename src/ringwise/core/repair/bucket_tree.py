@@ -31,12 +31,7 @@ def unpack_leaves(number: int) -> array[int]:
 
 
 def encode_leaves(numbers: bytes, hashes: array[int] | None, root: int) -> bytes:
-    """Encodes the 64 Merkle leaf hashes of one slot as one big-endian number without leading zero bytes. The first leaf is in
-    the lowest 64 bits.
-
-    `numbers` lists the leaves in use, and `hashes` has their hashes in the same order. All other leaves are 0. `hashes` is
-    None if at most one leaf is in use. That leaf's hash is then `root`, the Merkle root of the slot.
-    """
+    """Returns the packed leaves of an entry as big-endian bytes, without leading zeros."""
     # hot path
     if hashes is None:
         return (root.to_bytes(8) + bytes(8 * sum(numbers))).lstrip(b"\0")
@@ -51,9 +46,7 @@ def encode_leaves(numbers: bytes, hashes: array[int] | None, root: int) -> bytes
 
 
 def _spread(numbers: bytes, hashes: array[int]) -> array[int]:
-    """Returns an array of all 64 leaves of a slot, in which the leaves with these `numbers` have these `hashes`, and all
-    others are 0.
-    """
+    """Returns all 64 leaves of a slot. Those with these `numbers` have these `hashes`, and the others are 0."""
     leaves = _NO_LEAVES[:]
     for at, leaf in enumerate(numbers):
         leaves[leaf] = hashes[at]
@@ -90,13 +83,10 @@ class _ColumnValues(ValuesView[int]):
 
 
 class BucketTree:
-    """Has the Merkle hashes that come from the keys of one bucket.
+    """A table of parallel lists (*columns*), with one *entry* for each slot in use.
 
-    Each slot has 64 leaves. A leaf's hash is the XOR of its keys' hashes, and the slot's root is the XOR of its leaves.
-
-    The hashes are kept in a table of parallel lists (*columns*), with one *entry* for each slot in use. An entry has the
-    root, the numbers of the leaves in use, and those leaves' hashes in the same order. An entry with a single leaf needs no
-    array of hashes, because the leaf equals the root.
+    An entry has the root, the numbers of the leaves in use, and their hashes in the same order. An entry with a single leaf
+    has no array of hashes, because that leaf equals the root.
     """
 
     def __init__(self) -> None:
@@ -126,9 +116,7 @@ class BucketTree:
         return _INTEGERS[len(self.entries)]
 
     def add_terms(self, entry: int, leaf: int, terms: int) -> None:
-        """XORs `terms` into one leaf of an entry, and into the entry's root. `terms` is the XOR of the hashes of some keys.
-        The call adds these keys to the tree, or removes them if they were in it.
-        """
+        """XORs `terms` into one leaf of an entry, and into the entry's root."""
         numbers = self.leaf_numbers[entry]
         if leaf not in numbers:
             numbers = self.add_leaf(entry, leaf)
@@ -137,10 +125,7 @@ class BucketTree:
         self.root_hashes[entry] ^= terms
 
     def add_leaf(self, entry: int, leaf: int) -> bytes:
-        """Adds leaf number `leaf` to an entry, with the hash 0. Returns the numbers of all the entry's leaves.
-
-        If the hash of another leaf has become 0, the new leaf takes that leaf's place in the entry.
-        """
+        """Adds a leaf with the hash 0 to an entry, if possible in the place of an empty one. Returns the entry's leaf numbers."""
         numbers = self.leaf_numbers[entry]
         hashes = self.leaf_hashes[entry]
         number = ALL_LEAVES[leaf : leaf + 1]
@@ -169,9 +154,6 @@ class BucketTree:
         self.leaf_hashes[entry] = hashes
 
     def set_hashes(self, entry: int, packed_leaves: int, root: int) -> None:
-        """Replaces the leaves and the root of an entry. `packed_leaves` has all 64 leaf hashes as one number, with the first
-        leaf in the lowest 64 bits.
-        """
         self.root_hashes[entry] = root
         last = max(0, packed_leaves.bit_length() - 1) // 64
         if packed_leaves == root << 64 * last:
@@ -184,7 +166,6 @@ class BucketTree:
             self._set_leaves(entry, ALL_LEAVES, leaves)
 
     def packed_leaves(self, slot: int) -> int:
-        """Returns the leaves of a slot as one number, the first one in the lowest 64 bits."""
         if (entry := self.entries.get(slot)) is None:
             return 0
         return int.from_bytes(encode_leaves(self.leaf_numbers[entry], self.leaf_hashes[entry], self.root_hashes[entry]))

@@ -45,7 +45,7 @@ class DifferingKey(NamedTuple):
 
 
 class Finding(NamedTuple):
-    """Tells what one question to a peer has found while the two nodes compare their keys."""
+    """What one question to a peer has found."""
 
     upto: int = 0  # the position that the sync has reached
     listed: int = 0  # keys that the peer has there
@@ -57,12 +57,7 @@ class Finding(NamedTuple):
 
 
 class Comparison:
-    """Compares this node's keys in a range, and the checksums of their records, with those of a peer. All methods may raise
-    RemoteFailed.
-
-    A range consists of *positions*: numbers that order the keys by slot, and then by hash. A *page* is as many keys as one
-    reply of the peer lists. A *finding* is the result of one request to the peer, with the keys that differ.
-    """
+    """Compares ranges of keys with one peer, and yields a finding after each question. The methods may raise RemoteFailed."""
 
     def __init__(self, remote: SyncPeer, responder: HashResponder) -> None:
         self._live = remote.shared.buckets.live
@@ -73,9 +68,7 @@ class Comparison:
         self._responder = responder
 
     def both_hashes(self, level: int, parents: list[int]) -> tuple[list[int | None], list[int | None]]:
-        """Returns two lists of the Merkle hashes below `parents` at this level: this node's, and the peer's. Raises
-        SyncFailed if the lists differ in length.
-        """
+        """Returns this node's and the peer's hashes below `parents`. Raises SyncFailed if their numbers differ."""
         theirs = self.remote.hashes(level, parents)
         own = self._responder.hashes_of(level, parents, self.remote.peer)
         if len(own) != len(theirs):
@@ -83,19 +76,15 @@ class Comparison:
         return own, theirs
 
     def pages(self, keys: Range, caches: bool = False) -> Iterator[Finding]:
-        """Compares a range with the peer page by page, and yields a finding for each page. With `caches`, it compares only
-        the keys of `memory` buckets, which are caches and are in no Merkle tree (S7).
-        """
+        """Compares all keys of a range. With `caches`, it compares only those of `memory` buckets, which are in no tree (S7)."""
         while keys:
             found = self._page(keys, caches)
             yield found
             keys = keys.behind(found.upto)
 
     def leaves(self, leaves: list[int]) -> Iterator[Finding]:
-        """Finds the differing keys in these Merkle leaves, and yields the findings.
-
-        For a small leaf, it lists all keys. For a large leaf, it compares the hashes of the parts, and lists only the keys of
-        the parts that differ.
+        """Finds the differing keys in these leaves. It lists a small leaf whole, and of a large leaf only the parts that
+        differ.
         """
         slots = {leaf >> LEAF_BITS for leaf in leaves}
         large = {slot for slot in slots if self._store.records_in(slot) > LARGE_SLOT_KEYS}
@@ -105,11 +94,7 @@ class Comparison:
         yield from as_far_as_readable(self._descend_into_leaf, ranges)
 
     def _descend_into_leaf(self, leaf: Range) -> Iterator[Finding]:
-        """Compares the parts of a large leaf with the peer, and yields the findings.
-
-        It first checks that the leaf still differs. The difference may have vanished since it was found, because a write in
-        flight or a repair has arrived.
-        """
+        """Compares the parts of a large leaf, unless a write or a repair has made the leaf equal meanwhile."""
         slot, at = divmod(leaf.start >> LEAF_SHIFT, LEAVES)
         self.remote.wait_for_own_tree()
         own, theirs = (hashes[at] for hashes in self.both_hashes(messages.LEAVES, [slot]))
@@ -118,10 +103,8 @@ class Comparison:
         yield from self._parts(leaf, self._store.records_in(slot) >> LEAF_BITS, difference)
 
     def _are_near(self, last: int, leaf: int) -> bool:
-        """Returns whether the keys of two differing leaves, `last` and the later `leaf`, should be listed with one request.
-        They should if the leaves are adjacent, or are in one slot with few keys between them.
-
-        Only this node's tree is consulted. That is enough, because the leaves in between are equal on both nodes.
+        """Returns whether two differing leaves are adjacent, or have so few keys between them that one question should list
+        both.
         """
         if last + 1 == leaf or last >> LEAF_BITS != leaf >> LEAF_BITS:
             return last + 1 == leaf
@@ -129,13 +112,10 @@ class Comparison:
         return sum(map(bool, leaves[last % len(leaves) + 1 : leaf % len(leaves)])) <= GAP_KEYS
 
     def _parts(self, leaf: Range, key_count: int, difference: int | None) -> Iterator[Finding]:
-        """Compares a large Merkle leaf of about `key_count` keys with the peer, and yields a finding after each request.
+        """Lists the keys of those parts of a leaf whose hashes differ or cannot be computed.
 
-        It divides the leaf's range into equal parts, and compares the hashes of the parts. It lists keys only for the parts
-        whose hashes differ or cannot be computed.
-
-        `difference` is the XOR of both nodes' hashes of the whole leaf, or None if unknown. A leaf's hash is the XOR of its
-        parts' hashes. So the comparison stops early once the parts compared so far account for all of `difference`.
+        `difference` is the XOR of both nodes' hashes of the leaf, or None if it is unknown. The comparison stops as soon as
+        the parts so far account for all of it.
         """
         part_bits = LEAF_SHIFT - max(PARTS_MIN - 1, key_count // PART_KEYS).bit_length()
         found = 0
@@ -156,10 +136,8 @@ class Comparison:
             leaf = leaf.behind(asked.end)
 
     def _compare_parts(self, keys: Range, part_bits: int) -> list[int]:
-        """Divides the range into parts of 2^`part_bits` positions, and returns for each part the XOR of this node's hash and
-        the peer's hash. A part with equal hashes has a 0.
-
-        The list may cover only the first parts, or be empty, because each node hashes only a limited number of keys at once.
+        """Returns the XOR of both nodes' hashes for each part of 2^`part_bits` positions. The list may cover only the first
+        parts, or none, because a node hashes a limited number of keys at once.
         """
         self.remote.wait_for_link()
         own = self._responder.own_parts(self._job, keys.start, keys.end, part_bits)
@@ -191,9 +169,7 @@ class Comparison:
 
 
 def as_far_as_readable(sync: Callable[[Range], Iterator[Finding]], ranges: list[Range]) -> Iterator[Finding]:
-    """Runs `sync` on each range, and yields its findings. If the peer is overloaded or cannot read a range, it yields a
-    finding that reports the rest of that range as left out, and goes on with the next range.
-    """
+    """Runs `sync` on each range. If the peer is overloaded or cannot read a range, its rest is reported as left out."""
     for keys in ranges:
         upto = keys.start
         try:

@@ -48,7 +48,7 @@ BATCHES_IN_MEMTABLE = 8  # A batch takes at most one of so many parts of the mem
 
 
 class CopyContext(NamedTuple):
-    """Has what the donors of one new owner share."""
+    """What the donors of one new owner share."""
 
     job: Job
     responder: HashResponder
@@ -60,15 +60,7 @@ class CopyContext(NamedTuple):
 
 
 class Donor:
-    """Copies the rows of some slots to this node from one of their present owners, the *donor*, and keeps the progress of
-    that copy.
-
-    The rows come in batches, in the order of their *storage keys*, which begin with the slot. A record that cannot be stored
-    from its batch is queued, and is later *fetched* singly by its key. A large collection comes in *pages*, which are pieces
-    with some of its members. It is stored only once all its pages are on the disk.
-
-    The methods run in a background job. A method that waits suspends only that job, and not the event loop.
-    """
+    """The copy from one donor, and its progress. It runs on the job of the bootstrap."""
 
     def __init__(self, shared: SharedState, context: CopyContext, peer: NodeId) -> None:
         self._shared = shared
@@ -98,9 +90,7 @@ class Donor:
         self._tries: dict[bytes, int] = {}  # It counts their tries, by row key.
 
     def add(self, replicas: Replicas, slots: Sequence[int]) -> None:
-        """Adds these slots to those that are copied from the donor. `replicas` are the nodes that store the added slots. The
-        copying then starts again at the lowest of all slots to copy.
-        """
+        """Adds slots that the nodes `replicas` store, and starts again at the lowest slot to copy."""
         self.gives.append(replicas)
         self.slots += len(slots)
         for slot in slots:
@@ -115,16 +105,11 @@ class Donor:
 
     @property
     def copied_until(self) -> int:
-        """Returns a slot below which this node has stored all rows of the donor, or 0 while single records are still to be
-        fetched.
-
-        Large collections count as stored as soon as they are received.
-        """
+        """Returns the slot below which all rows have arrived, or 0 while single records are still to be fetched."""
         return 0 if self._differing or self._failed else self.next_slot
 
     @property
     def left(self) -> int:
-        """Returns how many slots are still to be copied."""
         return self._wanted.count(1, self.next_slot)
 
     @property
@@ -132,9 +117,7 @@ class Donor:
         return not (self.has_work(ALL_SLOTS) or self.ingestion.has_collections)
 
     def has_work(self, end_slot: int) -> bool:
-        """Returns whether a slot below `end_slot` is still to be copied from the donor, or a single record is still to be
-        fetched.
-        """
+        """Returns whether a slot below `end_slot` is still to be copied, or a single record to be fetched."""
         return bool(self.next_slot < end_slot or self._differing or self._failed)
 
     @property
@@ -143,11 +126,9 @@ class Donor:
         return 1.0 if self.done else 0.95 * (1 - min(self.left, self.slots) / max(1, self.slots))
 
     def copy_slots(self, end_slot: int, staged_roots: Mapping[int, int], between_batches: Callable[[], object]) -> None:
-        """Copies the donor's slots below `end_slot`, and calls `between_batches` after each batch. If the copy fails, the
-        method returns, after a pause if the donor is still up. The next call then continues the copy.
+        """Copies the slots below `end_slot`. After a failure it pauses and returns, and the next call continues.
 
-        A slot is skipped if this node's Merkle root equals the donor's. For that comparison, `staged_roots` gives the hash,
-        by slot, of the large collections that this node has received but not stored yet.
+        `staged_roots` has, by slot, what the received large collections will add to this node's Merkle root.
         """
         context = self._context
         try:
@@ -167,9 +148,7 @@ class Donor:
                 self._job.sleep(RETRY_MS)
 
     def _differing_slots(self, remote: SyncPeer, end_slot: int, staged_roots: Mapping[int, int]) -> list[int]:
-        """Returns the slots below `end_slot` that are still to be copied, without those whose Merkle roots show that this
-        node has the same records as the donor.
-        """
+        """Returns the slots below `end_slot` that are still to be copied, without those whose Merkle roots equal the donor's."""
         first = self.next_slot
         slots = list(compress(range(first, end_slot), self._wanted[first:end_slot]))
         remote.wait_for_own_tree()
@@ -183,11 +162,7 @@ class Donor:
         return [slot for slot in slots if slot not in equal]
 
     def _copy_batches(self, fetch: RecordFetch, slots: list[int], between_batches: Callable[[], object]) -> None:
-        """Copies the rows of these slots batch by batch, and calls `between_batches` after each batch.
-
-        It begins at the storage key `self._start`, and advances that key with each batch. Raises RemoteFailed if the donor or
-        this node's store fails.
-        """
+        """Copies the rows of these slots from `_start` on. Raises RemoteFailed if the donor or this node's store fails."""
         pace = self._context.pace
         ticket = 0
         while slots:
@@ -210,11 +185,8 @@ class Donor:
                 return
 
     def _ask(self, remote: SyncPeer, slots: list[int], ticket: int) -> tuple[RowBatch, bytes, int]:
-        """Asks the donor for the next batch of rows in these slots. `ticket` is the number by which the donor finds the read
-        that it has kept open since the last batch, or 0 for a new read.
-
-        Returns the batch, the storage key at which the following batch starts, and the ticket for the following batch. The
-        storage key is b"" after the last batch. Raises RemoteFailed if the donor refuses or does not answer.
+        """Returns the next batch, the storage key at which the following batch starts (b"" after the last), and the ticket
+        for it.
         """
         pace = self._context.pace
         rows_max = min(BATCH_ROWS_MAX, pace.keys_at_once)
@@ -233,20 +205,13 @@ class Donor:
         return batch, following if reply.ticket else b"", reply.ticket
 
     def _has_record(self, key: bytes) -> bool:
-        """Returns whether this node is known, without a read from disk, to have a record under this storage key. Returns
-        False for an empty key.
-        """
+        """Returns whether this node is known, without a read from disk, to have a record under this storage key."""
         return bool(key and self._store.find(*split_storage_key(key)))
 
     # -- storing
 
     def _store_batch(self, remote: SyncPeer, batch: RowBatch) -> None:
-        """Stores a batch of the donor's rows in bulk. Rows that the store cannot take in bulk, such as those of keys that
-        this node already has, are then merged one by one.
-
-        A record is queued to be fetched later if the donor has sent only its checksum, or if its merge fails. Raises
-        RemoteFailed.
-        """
+        """Ingests a batch, and merges the rows that the store does not take in bulk. Raises RemoteFailed."""
         if not (batch.keys or batch.pages):
             return
         others = iter(self._ingest(remote, batch).others.items())
@@ -277,27 +242,17 @@ class Donor:
         return ingested
 
     def store_collections(self, staged: dict[bytes, bytes]) -> dict[bytes, bytes]:
-        """Stores the large collections in `staged`, whose pages are already on the disk, and returns the collections that
-        could not be stored. Both the argument and the result map row keys to records.
-        """
+        """Stores large collections whose pages are on the disk, by row key, and returns those that have failed."""
         return {row_key: record for row_key, record, state in self._intake.merge(staged) if state is None}
 
     def let_requests_pass(self) -> None:
-        """Suspends the job briefly, so that the event loop can serve requests.
-
-        To do so, it hands an empty task to a worker thread, and waits for the result. `job.pause` would wait longer, until
-        the node's timers run next.
-        """
+        """Waits for an empty task of a worker. `job.pause` would wait longer, until the timers run next."""
         self._job.wait(partial(self._store.compute, bool))
 
     # -- single records
 
     def fetch_later(self, row_key: bytes, checksum: bytes) -> None:
-        """Queues a record to be fetched from the donor by its key. `checksum` is that of the donor's record.
-
-        Does nothing if the record's slot is not copied from this donor, if its bucket has been emptied or dropped, or if this
-        node's record already has this checksum.
-        """
+        """Queues a record to be fetched by its key, unless this node does not need it from this donor."""
         slot = slot_of_row(row_key)
         if self._wanted[slot] and row_key[:BUCKET_BYTES] in self._live:
             local = (self._store.find(slot, row_key) or b"")[CHECKSUM]
@@ -305,9 +260,7 @@ class Donor:
                 self._differing.append(DifferingKey(slot, row_key, local, checksum, self._now.now_ms))
 
     def _fetch_queued(self, fetch: RecordFetch, failed_max: int) -> None:
-        """Fetches and merges the records that `fetch_later` has queued. It retries failed ones until at most `failed_max` are
-        left. After `TRIES_MAX` tries, a record is reported as unreadable.
-        """
+        """Fetches the queued records, and tries the failed ones again until at most `failed_max` are left."""
         while self._differing or len(self._failed) > failed_max:
             if not self._differing:  # The donor repairs a damaged record by itself if it can (S4).
                 fetch.remote.wait_for_link(self._now.now_ms + RETRY_MS)
@@ -328,11 +281,7 @@ class Donor:
                     self._report_unreadable()
 
     def _skip(self) -> None:
-        """Skips the next slots after the donor has failed to read them from its disk, and reports the failure in this node's
-        status. The data of these slots then have to come from other donors.
-
-        The first call skips one slot. Each further call skips twice as many, until a batch succeeds.
-        """
+        """Skips and reports slots that the donor cannot read. Each call skips twice as many, until a batch succeeds."""
         self._start = min(ALL_SLOTS, self.next_slot + (1 << self._skips)).to_bytes(2)
         self._read_tries = 0
         self._skips = min(self._skips + 1, SKIP_DOUBLINGS_MAX)

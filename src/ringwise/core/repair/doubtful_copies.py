@@ -22,12 +22,7 @@ from ringwise.core.peers.messages import NodeId
 
 
 class DoubtfulCopies:
-    """Evicts cached keys that may be outdated, after this node has copied them as the new owner of their slots.
-
-    A `memory` bucket is a cache whose owners evict keys independently. This class notes which present owners (*donors*) have
-    sent each key of such a bucket. A key is *doubtful* if a majority of its owners lacks it. That majority may have stored a
-    later write and then evicted the key.
-    """
+    """Notes which donors have sent each cached key, and evicts the keys that a majority of the owners lacks."""
 
     def __init__(self, shared: SharedState, job: Job, eviction: Eviction) -> None:
         self._shared = shared
@@ -48,10 +43,8 @@ class DoubtfulCopies:
             self._senders[slot_of_row(row_key)][row_key].add(donor)
 
     def evict(self, end_slot: int) -> None:
-        """Evicts the doubtful keys of the slots below `end_slot`, and forgets which donors have sent the keys of those slots.
-
-        It must run in the background job that copies the slots, because it suspends that job now and then to let requests be
-        served.
+        """Evicts the doubtful keys of the slots below `end_slot`, and forgets their senders. It must run on the job, which it
+        pauses.
         """
         count = 0
         for slot in [slot for slot in self._senders if slot < end_slot]:
@@ -63,11 +56,7 @@ class DoubtfulCopies:
                     self._job.wait(lambda then: self._store.compute(bool, then))  # Requests pass meanwhile.
 
     def _is_doubtful(self, slot: int, senders: set[NodeId]) -> bool:
-        """Returns whether the owners that have not sent a key are a majority in some data centre, and so may have had a later
-        write of it.
-
-        `senders` are the donors that have sent the key. Returns False if they include the owner whose place this node takes.
-        """
+        """Returns whether the owners that have not sent a key are a majority in some data centre."""
         topology = self._topology
         replicas = topology.sets[topology.owner_set[slot]]
         if replicas.leaving in senders:

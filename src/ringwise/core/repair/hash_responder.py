@@ -41,20 +41,13 @@ _FROM_DIGITS = bytes.maketrans(b"01", b"\0\1")
 
 
 def pack_slots(wanted: bytes, first: int, last: int) -> bytes:
-    """Returns a bitmap for a message, with one bit for each slot with first <= slot < last. The bit is the slot's byte in
-    `wanted`, which is 1 for a selected slot and 0 for any other.
-    """
+    """Returns a bitmap of the slots with first <= slot < last. `wanted` has a byte for each slot, 1 or 0."""
     bits = wanted[first:last].translate(b"01" + bytes(254)).decode()
     return int(bits or "0", 2).to_bytes((last - first + 7) // 8, "big")
 
 
 def unpack_slots(packed: bytes, first: int, last: int) -> bytes:
-    """Expands a bitmap of the slots with first <= slot < last, as `pack_slots` makes it, into one byte for each slot of the
-    cluster.
-
-    The byte is 1 for a selected slot, and 0 for any other. An empty bitmap means that all slots are selected, and gives an
-    empty result.
-    """
+    """Reverses `pack_slots`, with a byte for each of all slots. An empty bitmap means all slots, and gives an empty result."""
     if not packed:
         return b""
     bits = f"{int.from_bytes(packed, 'big'):0{last - first}b}"[: last - first]
@@ -62,20 +55,12 @@ def unpack_slots(packed: bytes, first: int, last: int) -> bytes:
 
 
 def _to_send(record: bytes) -> bytes:
-    """Returns what to send a peer for `record` in a reply that lists a range of keys with their records.
-
-    That is the record itself if it is complete. It is b"" if `record` is only a checksum, or only a set of changes to a
-    value. The peer then has to read that key separately.
-    """
+    """Returns the record, or b"" if it is only a checksum or a delta. The peer then reads that key separately."""
     return record if len(record) > DIGEST_BYTES and not is_delta(record) else b""
 
 
 def _are_parts(numbers: list[int], shared: bytes) -> bool:
-    """Returns whether `numbers` is a valid request of a peer for the hashes of the equal parts of a range of keys.
-
-    `numbers` must be [start, end, bits], where each part has the length 2^bits. The range from start to end must consist of 1
-    to `PARTS_MAX` whole parts. It must also lie within one slot that both nodes own, which is a slot with a 1 in `shared`.
-    """
+    """Returns whether `numbers` is a valid [start, end, bits]: 1 to PARTS_MAX parts of 2^bits positions, in one shared slot."""
     if len(numbers) != 3 or not 0 <= numbers[2] <= POSITION_BITS:
         return False
     start, end, part_bits = numbers
@@ -85,20 +70,10 @@ def _are_parts(numbers: list[int], shared: bytes) -> bool:
 
 
 class HashResponder:
-    """Provides this node's Merkle hashes and lists of keys, both for the requests (*questions*) of peers and for its own
-    comparisons.
-
-    The levels of the Merkle tree are the root, groups of slots, slots and leaves. A large leaf can be divided further into
-    equal *parts*. A *position* is a number that orders the keys by slot, and then by hash. A slot is *shared* with a peer if
-    both nodes own it. The tree takes in writes with a delay, so it may lack the latest ones.
-    """
+    """Provides this node's Merkle hashes and lists of keys, for its peers and for its own comparisons."""
 
     def __init__(self, shared: SharedState, tally: RepairTally, holds_up: Callable[[NodeId], bool]) -> None:
-        """Sets up the responder.
-
-        `holds_up(peer)` tells whether this node must not list its keys for that peer yet, for example because transactions
-        from before a change of owners are unfinished.
-        """
+        """`holds_up` tells whether a peer must not get keys yet, because steps from before a change of owners are open."""
         self._shared = shared
         self._peers = shared.peers
         self._topology = shared.topology
@@ -116,9 +91,6 @@ class HashResponder:
         self._timer = shared.timers.add(self._answer_waiting)
 
     def _answer_waiting(self) -> float:
-        """Tries again to answer the questions that wait for the Merkle tree to take in recent writes. Returns when this timer
-        has to run next.
-        """
         waiting = self._waiting
         self._waiting = []
         for link, question, tries in waiting:
@@ -140,10 +112,8 @@ class HashResponder:
         return shared
 
     def send_hashes(self, link: Link, question: GetHashes, tries: int = 0) -> None:
-        """Answers a peer's question about Merkle hashes, or refuses it.
-
-        If the tree lacks recent writes, a timer tries to answer again shortly. `tries` is the number of earlier tries. After
-        `FOLDS_MAX` tries, the question is answered from the tree as it is.
+        """Answers a question about hashes, or refuses it. While the tree lacks recent writes, it tries up to FOLDS_MAX times
+        more.
         """
         refusal = refusals.refuse_epoch(question.epoch, self._topology.epoch)
         if not refusal and question.level == messages.PARTS:
@@ -161,9 +131,7 @@ class HashResponder:
         self._peers.post(link, self._encode(HashesReply(question.id, hashes, refusal)))
 
     def _hash_parts(self, link: Link, question: GetHashes) -> None:
-        """Has the store hash the parts of a large leaf that a peer asks about, and sends the hashes when they are ready. A
-        question that names no valid parts of a shared slot gets an empty list.
-        """
+        """Sends the hashes of the parts of a large leaf. A question that names no valid parts gets an empty list."""
 
         def send(hashes: list[int], refusal: int = 0) -> None:
             refusal = refusals.refuse_epoch(question.epoch, self._topology.epoch) or refusal
@@ -177,9 +145,7 @@ class HashResponder:
             send([], refusals.OVERLOADED)
 
     def own_parts(self, job: Job, start: int, end: int, part_bits: int) -> list[int]:
-        """Waits for this node's hashes of the parts of a range, each of 2^`part_bits` positions, and returns them. The list
-        may cover only the first parts. It is empty if the store is too busy, or cannot read the rows.
-        """
+        """Waits for this node's hashes of the first parts of a range. The list is empty if the store is busy or cannot read."""
 
         def request(then: HashesCallback) -> None:
             if not self._store.part_hashes(start, end, part_bits, HASHED_KEYS_MAX, then):
@@ -189,11 +155,8 @@ class HashResponder:
         return hashes
 
     def send_digests(self, link: Link, question: GetDigests) -> None:
-        """Answers a peer's question about a range of positions with the first keys in that range and their checksums. The
-        answer is sent later, once the store has listed the keys.
-
-        The question may also ask for the records, or only for the slots' Merkle roots. The question is refused if the two
-        nodes' topology epochs differ, or if this node cannot list the keys at present.
+        """Sends the first keys of a range with their checksums. The question may also ask for the records, or only for the
+        roots.
         """
         refusal = refusals.refuse_epoch(question.epoch, self._topology.epoch)
         if not refusal and self._holds_up(link.peer):  # R11, R12
@@ -233,11 +196,10 @@ class HashResponder:
         self._peers.post(link, encode(reply) if question.records else self._encode(reply))
 
     def roots(self, first: int, last: int) -> list[int]:
-        """Returns the Merkle root of each slot with first <= slot < last. A root is 0 if the slot has no records, or if its
-        tree is incomplete.
+        """Returns the Merkle root of each slot with first <= slot < last, or 0 if its tree is empty or incomplete.
 
-        The list is empty if the roots would not cover all records. That is so while the tree lacks many recent writes. It is
-        also so if a `memory` bucket (a cache) exists, because its keys are in no tree (S7).
+        The list is empty if the roots would not cover all records, because many writes are not folded in, or a `memory`
+        bucket exists (S7).
         """
         tree = self._store.tree
         if any(map(is_memory_row, self._live)) or not self._store.fold(2 * FOLDED_AT_ONCE):
@@ -245,16 +207,13 @@ class HashResponder:
         return list(map(mul, tree.roots[first:last], tree.ready[first:last]))
 
     def _encode(self, message: HashesReply | DigestsReply) -> bytes:
-        """Returns the encoded reply, and adds its size to the statistics of the bytes that anti-entropy sends for comparisons."""
         frame = encode(message)
         self.tally.hash_bytes += len(frame)
         return frame
 
     def hashes_of(self, level: int, numbers: list[int], peer: NodeId) -> list[int | None]:
-        """Returns this node's Merkle hashes at one level, over the slots that it shares with the peer: the root, all groups,
-        the slots of the groups in `numbers`, or the leaves of the slots in `numbers`.
-
-        The hashes of a slot that is not shared, or has no complete tree, are None.
+        """Returns the hashes at one level, below the groups or slots in `numbers`. A slot that is not shared or not ready has
+        None.
         """
         tree = self._store.tree
         shared = self.shared_with(peer)

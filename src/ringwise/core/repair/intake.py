@@ -49,11 +49,7 @@ class Merged(NamedTuple):
 
 
 class Intake:
-    """Stores the records that repair gets from one peer, and merges each with this node's own record of the same key.
-
-    A *page* is the records of one reply of the peer, by row key. The methods run in a background job. A method that waits
-    suspends only that job, and not the event loop.
-    """
+    """Stores the records that a job gets from one peer."""
 
     def __init__(
         self,
@@ -65,9 +61,7 @@ class Intake:
         *,
         is_new_owner: bool,
     ) -> None:
-        """Sets up the intake for one peer. `count` is called with the number and the size in bytes of the records that have
-        brought this node something new.
-        """
+        """`count` gets the number and the size in bytes of the records that have brought this node something new."""
         self._shared = shared
         self._live = shared.buckets.live
         self._store = shared.store
@@ -85,11 +79,7 @@ class Intake:
         self.joins = 0  # So many records have met a record of this node.
 
     def store_page(self, page: dict[bytes, bytes], old: float) -> list[bytes]:
-        """Stores those records of the page that were last written before the timestamp `old`, and ignores the newer ones.
-        Returns the row keys of the records that could not be stored.
-
-        The caller must have verified the records' checksums.
-        """
+        """Stores the verified records of a page that are older than the stamp `old`. Returns the row keys that have failed."""
         others: list[bytes] = []
         for row_keys in self._batches(page):
             records = list(map(page.__getitem__, row_keys))
@@ -110,11 +100,7 @@ class Intake:
         ]
 
     def _batches(self, page: dict[bytes, bytes]) -> list[list[bytes]]:
-        """Groups the row keys of the page by bucket, because one entry of the commit log can hold rows of only one bucket.
-
-        It leaves out obsolete rows, whose bucket has since been emptied or dropped. It also leaves out the rows of `memory`
-        buckets, which are caches whose owners evict different keys.
-        """
+        """Groups row keys by bucket, as the log needs them. It leaves out flushed buckets and `memory` buckets."""
         batches: dict[bytes, list[bytes]] = {}
         for prefix, row_keys in groupby(page, _prefix_of):
             if prefix in self._live and not is_memory_row(prefix):  # S7: owners evict different keys
@@ -122,11 +108,7 @@ class Intake:
         return list(batches.values())
 
     def _store_rows(self, rows: Chunk) -> list[bytes]:
-        """Logs and stores a batch of the peer's rows without merging them. Returns the row keys of the rows that the store
-        refuses.
-
-        The store refuses a row if this node may have a record of the same key with which the row has to be merged.
-        """
+        """Logs and stores rows without a merge. Returns the row keys for which this node may have a record that needs one."""
         if any(map(is_linearizable, rows.records)):  # R7: no read shows it before the disk has it
             self._shared.synced_log.note()
         if self._store.find(rows.slots[0], rows.row_keys[0]):  # then it probably has most of these keys
@@ -138,12 +120,7 @@ class Intake:
         return [rows.row_keys[at] for at in refused]
 
     def _note_bases(self, rows: Chunk) -> None:
-        """Marks each of the peer's records in `rows` that supersedes this node's record of the same key, and so needs no
-        merge.
-
-        To mark a record, it sets the record's entry in `rows.bases` to the checksum of this node's record. The store takes
-        that as permission to replace this node's record.
-        """
+        """Sets the base of each row that supersedes this node's record, so that the store replaces that record."""
         for at, (local, record) in enumerate(
             zip(map(self._store.find, rows.slots, rows.row_keys), rows.records, strict=True)
         ):
@@ -153,8 +130,8 @@ class Intake:
                 self.joins += 1
 
     def merge(self, records: dict[bytes, bytes]) -> list[Merged]:
-        """Merges each of the peer's records, given by row key, into this node's own, and returns the outcome for each. Merges
-        that wait for the disk or for the peer run side by side.
+        """Merges the peer's records, by row key, into this node's own. Merges that wait for the disk or the peer run side by
+        side.
         """
         merged: list[Merged] = []
 

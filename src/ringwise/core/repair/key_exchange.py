@@ -32,9 +32,7 @@ DIFFERING_MAX = 50_000  # keys that wait to be confirmed: those of two seconds a
 
 
 class KeyExchange:
-    """Queues the keys that differ between this node and one peer. If a key still differs after a delay, both nodes get the
-    merged record. The delay tells a lasting difference from a write that is under way.
-    """
+    """The queue of the keys that differ between this node and one peer."""
 
     def __init__(
         self,
@@ -81,10 +79,8 @@ class KeyExchange:
         return not marks.may_be_remnant(key.row_key, record or b"")
 
     def run(self, to_the_end: bool = False) -> None:
-        """Exchanges the records of those queued keys whose delay has passed.
-
-        Normally it then returns, and the other keys stay queued. If too many keys are queued, it waits for further delays to
-        pass. With `to_the_end`, it waits and exchanges until the queue is empty.
+        """Exchanges the keys whose delay has passed. It waits for further keys if the queue is full, and with `to_the_end`
+        for all.
         """
         while self._differing:
             seen_ms = self._differing[0].seen_ms

@@ -54,11 +54,7 @@ class PageCopy:
         self._were_absent = False  # Most of the keys that were stored last were new to this node.
 
     def while_it_pays(self, keys: Range) -> Iterator[Finding]:
-        """Copies the peer's records in a range page by page, and yields a finding for each page. It stops at the first page
-        that brings this node too few new records, and leaves the rest to the comparison of hashes.
-
-        Recent records are not copied, because their writes may still be under way.
-        """
+        """Copies a range, and yields a finding for each page. It stops at the first page that brings too few new records."""
         while keys:
             asked_ms = self._fetch.wait_for_room()
             gained = self._intake.gained
@@ -80,10 +76,8 @@ class PageCopy:
             keys = keys.behind(page.end)
 
     def _copy_old_records(self, keys: Range, old: int) -> tuple[DigestsReply, dict[bytes, bytes]]:
-        """Gets one page of the peer's records, and stores those that differ from this node's and were last written before the
-        timestamp `old`. Large records, of which the page has only checksums, are fetched separately by their keys.
-
-        Returns the page, and a dictionary by row key of the local records that were read for the comparison.
+        """Gets one page, and stores its differing records that are older than the stamp `old`. Large records are fetched by
+        their keys. Returns the page, and the local records that were read for the comparison.
         """
         page, theirs = self._ask_for_records(keys, self._page_keys if self._has_paid else self._responder.page_keys)
         own = {} if self._lacks_most else self._own_records(keys._replace(end=page.end))
@@ -107,11 +101,7 @@ class PageCopy:
         return page, own
 
     def _own_records(self, keys: Range) -> dict[bytes, bytes]:
-        """Reads this node's first records in the range all at once, and returns them by row key. The caller can then skip the
-        peer's equal records without looking up each key.
-
-        The read bypasses the cache, and the result may be incomplete.
-        """
+        """Reads this node's first records of the range at once, past the cache. That saves a lookup for each equal key."""
         limit = 2 * self._page_keys
         bytes_max = 2 * self._page_bytes
         rows, _ = self._remote.job.list_rows(
@@ -129,11 +119,7 @@ class PageCopy:
         return self._config.frame_bytes_max * (1 if self._pace.has_clients else BULK_FRAMES)
 
     def _ask_for_records(self, keys: Range, limit: int) -> tuple[DigestsReply, dict[bytes, bytes]]:
-        """Asks the peer for a page of at most `limit` keys with their records. Returns the page, and a dictionary of its
-        intact records by row key.
-
-        The dictionary lacks large records (V4) and damaged records (S4). The caller has to fetch those by their keys.
-        """
+        """Returns a page of the peer, and its records by row key, without large (V4) and damaged ones (S4)."""
         limit = min(limit, self._page_keys)
         page = self._remote.page(keys.start, keys.end, limit, keys.wanted, records=True, bytes_max=self._page_bytes)
         self._pace.note_requests(self._remote.peer, page.requests)
@@ -145,10 +131,7 @@ class PageCopy:
         return page, {row_key: record for row_key, record in rows if record and is_intact(record)}
 
     def _keys_of(self, page: DigestsReply, row_keys: list[bytes]) -> list[DifferingKey]:
-        """Returns a `DifferingKey`, with both nodes' checksums, for each of these row keys of the peer's page.
-
-        It leaves out a key if this node is known to have an equal record, or if the key's bucket has been emptied or dropped.
-        """
+        """Returns those of these keys of the page that may differ here, and whose buckets are live."""
         digests = page.by_row() if row_keys else {}
         keys = []
         for row_key in sorted(row_key for row_key in row_keys if row_key[:BUCKET_BYTES] in self._live):
@@ -164,19 +147,14 @@ def _unsent(page: DigestsReply, intact: dict[bytes, bytes]) -> Iterable[bytes]:
 
 
 def _pays(needed: int, records: list[bytes]) -> bool:
-    """Returns whether it is cheaper to copy all these records of a peer than to search the Merkle trees for those that this
-    node lacks. `needed` is the number of records that this node lacks.
-    """
+    """Returns whether copying all these records is cheaper than searching the trees for the `needed` ones."""
     cost = max(1, len(records), sum(map(len, records)) // RECORD_BYTES)
     return 2 * needed > len(records) or needed * COPIED_FOR_ONE >= cost
 
 
 def _count_newer(own: dict[bytes, bytes], page: DigestsReply, old: int) -> int:
-    """Counts the records in `own`, which are this node's, that a peer lacks or has in an older version. `page` is the peer's
-    list of its records in the same range of keys.
-
-    A record counts only if it was last written before the timestamp `old`. For a large record, `own` has only a checksum,
-    which tells no age. Such a record counts if `page` lacks its key.
+    """Counts this node's records from before the stamp `old` that the peer's page lacks, or has in an older version. A large
+    record tells no age, so it counts if the page lacks its key.
     """
     theirs = dict(zip(page.row_keys, page.records, strict=False))
     count = 0

@@ -27,19 +27,14 @@ class Pauses:
         self._fastest_ms = inf
 
     def after(self, took_ms: float) -> float:
-        """Returns how many milliseconds to pause after an answer that took `took_ms`. The more `took_ms` exceeds the time of
-        the fastest answer so far, the longer is the pause.
-        """
+        """Returns how many milliseconds to pause after an answer that took `took_ms`."""
         self._fastest_ms = min(self._fastest_ms, took_ms)
         return min(PAUSE_MS_MAX, PAUSE_SHARE * took_ms + BUSY_SHARE * (took_ms - self._fastest_ms))
 
 
 class Pace:
-    """Limits how fast a background job copies records from peers, by telling the job when it may send its next request
-    (*question*).
-
-    The more requests of clients the two nodes serve, the longer the job has to pause between its questions. The job must also
-    keep a limit on bytes a second, and an optional limit on keys a second.
+    """Tells a job that copies records when it may send its next question. The pauses grow with the requests that the two
+    nodes serve, and keep the limits on bytes and keys a second.
     """
 
     def __init__(self, shared: SharedState, keys_per_s: Callable[[], int]) -> None:
@@ -70,9 +65,7 @@ class Pace:
         return max(1, (self._keys_per_s() or NO_LIMIT) // 10)
 
     def note_requests(self, peer: bytes, count: int) -> None:
-        """Updates the estimate of the load that clients put on this node and on the peer together. `count` is the number of
-        requests that the peer has served so far, according to the peer's latest answer.
-        """
+        """Updates the estimate of both nodes' load. `count` is the number of requests that the peer has served so far."""
         now_ms = self._now.now_ms
         count += self._shared.requests
         if peer in self._requests:
@@ -86,12 +79,7 @@ class Pace:
         self._requests[peer] = count, now_ms
 
     def pay(self, keys: int, asked_ms: float, size_bytes: int = 0) -> None:
-        """Accounts for a finished question, and postpones `due_ms`, the time of the next question, far enough to keep all
-        limits.
-
-        The finished question was sent at `asked_ms`. It has brought `keys` records with `size_bytes` bytes in all, which are
-        now stored.
-        """
+        """Postpones `due_ms` for a question that was sent at `asked_ms`, and has brought so many keys and bytes."""
         took_ms = self._now.now_ms - asked_ms
         load = min(1.0, self._requests_per_s / BUSY_REQUESTS_PER_S) if self.has_clients else 0.0
         by_time_ms = took_ms + min(PAUSE_MS_MAX, BUSY_SHARE * load * max(1.0, took_ms))

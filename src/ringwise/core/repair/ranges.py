@@ -30,10 +30,7 @@ class Range(NamedTuple):
 
 
 def ranges_of_slots(slots: list[int], gap: int = GAP_SLOTS) -> list[Range]:
-    """Returns ranges of keys that together select exactly these slots. `slots` must be sorted in ascending order.
-
-    Slots that are at most `gap` apart share one range. The mask `wanted` of such a range excludes the other slots in between.
-    """
+    """Returns ranges that select exactly these ascending slots. Slots that are at most `gap` apart share a range."""
     wanted = bytearray(ALL_SLOTS)
     for slot in slots:
         wanted[slot] = 1
@@ -43,12 +40,8 @@ def ranges_of_slots(slots: list[int], gap: int = GAP_SLOTS) -> list[Range]:
 def ranges_of(
     numbers: Iterable[int], bits: int, are_near: Callable[[int, int], bool], wanted: bytes = b""
 ) -> list[Range]:
-    """Returns ranges of keys that cover the slots, Merkle leaves or parts of a leaf with these `numbers`, which must be in
-    ascending order.
-
-    A range is given in *positions*, which order the keys by slot and then by hash. Number n covers the 2^`bits` positions
-    from n * 2^`bits` on. Two successive numbers share a range if `are_near` returns True for them. Each range gets `wanted`
-    as its mask of the slots to include.
+    """Returns ranges that cover these ascending slots, leaves or parts, each of which has 2^`bits` positions. Two successive
+    numbers share a range if they `are_near`.
     """
     ranges: list[Range] = []
     last = -1

@@ -32,28 +32,22 @@ class RecordFetch:
         self._batch_keys = BATCH_KEYS_FIRST
 
     def wait_for_room(self) -> float:
-        """Waits until the rate limits of copying allow the next request to the peer, and the memtable has room. Returns the
-        time, in milliseconds, at which the wait has ended.
-        """
+        """Waits until the pace allows the next question and the memtable has room, and returns the time in milliseconds."""
         self.remote.wait_for_link(self.pace.due_ms)
         while self._store.pressure >= 1:  # the rest of the memtable is for clients
             self.remote.pause()
         return self._now.now_ms
 
     def next_batch(self, keys: Iterable[DifferingKey]) -> list[DifferingKey]:
-        """Returns the first of these keys, as many as one call of `fetch` should take.
-
-        The number is chosen so that their records have at most about `BATCH_BYTES`, judging by the last fetch. The batch also
-        ends before a key of another bucket, or a key from before or after an emptying of the same bucket (T5).
+        """Returns the first keys for one call of `fetch`: those of one bucket, with about BATCH_BYTES judging by the last
+        fetch.
         """
         batch = list(islice(keys, self._batch_keys))
         return list(takewhile(lambda key: key.row_key[:BUCKET_BYTES] == batch[0].row_key[:BUCKET_BYTES], batch))
 
     def fetch(self, batch: list[DifferingKey], only_unchanged: bool = False) -> list[Merged]:
-        """Reads the keys in `batch` from the peer, and merges each record that still differs into this node's record. Returns
-        the outcome of each merge.
-
-        With `only_unchanged`, it skips a record whose checksum is no longer the one that `batch` gives for the peer.
+        """Reads these keys from the peer, and merges each record that still differs. With `only_unchanged`, it skips a record
+        that has changed at the peer since the comparison.
         """
         merged: list[Merged] = []
         size = 0

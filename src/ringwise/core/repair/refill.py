@@ -38,9 +38,7 @@ RETRY_MS = 1_000.0
 
 
 class _RangeRefill:
-    """Restores one range of keys whose records this node has lost with a damaged block of its disk. It fetches the records
-    from the other owners, and remembers how far each owner has listed its keys.
-    """
+    """The refill of one lost range. It remembers how far each owner has listed its keys."""
 
     def __init__(self, shared: SharedState, job: Job, responder: HashResponder, lost: LostRange) -> None:
         self._shared = shared
@@ -64,10 +62,8 @@ class _RangeRefill:
         return Range(slots.start << POSITION_BITS, slots.stop << POSITION_BITS, wanted.ljust(ALL_SLOTS, b"\0"))
 
     def go_on(self) -> None:
-        """Asks one owner after another to list its keys in the range, and fetches each listed record that this node has lost.
-        It stops when enough owners have listed all their keys to cover every write that a majority acknowledged.
-
-        If an owner fails, the next call continues that owner's list where it has stopped.
+        """Has the owners list their keys and fetches the lost records, until enough are done. After a failure, the next call
+        goes on.
         """
         for peer in self._unlisted:
             if not self.is_done:

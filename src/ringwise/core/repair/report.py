@@ -24,10 +24,7 @@ class Reason(Enum):
 
 
 def reason_of(refusal: int) -> Reason:
-    """Returns the reason that an operator is shown when a peer has refused a request of anti-entropy.
-
-    `refusal` is the peer's error code (core/peers/refusals.py). It is 0 if the peer's answer did not fit the request.
-    """
+    """Returns the reason for a peer's code of refusal, which is 0 if the answer did not fit the question."""
     if refusal in (refusals.BEHIND, refusals.STALE):
         return Reason.TOPOLOGY_CHANGED
     return Reason.UNREADABLE if refusal in (0, refusals.DAMAGED) else Reason.OVERLOADED
@@ -35,9 +32,7 @@ def reason_of(refusal: int) -> Reason:
 
 @dataclass(slots=True)
 class RoundReport:
-    """Has the outcome of a round of anti-entropy that an operator has asked for. It stays until the next such request,
-    whatever rounds the node begins by itself.
-    """
+    """The outcome of a round that an operator has asked for. It stays until the next such request."""
 
     slot: int | None  # the only slot that was asked for, or None for all
     is_over: bool = False

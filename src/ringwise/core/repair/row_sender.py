@@ -35,18 +35,10 @@ class _Reader(NamedTuple):
 
 
 class RowSender:
-    """Sends batches of rows to the new owners of slots, in answer to their `GetRows` requests (*questions*).
-
-    Between two questions of a peer, it keeps at most one read open for that peer. Each answer has a *ticket*, a number with
-    which the next question can continue that read.
-    """
+    """Answers `GetRows`, and keeps at most one reader open for each peer."""
 
     def __init__(self, shared: SharedState, holds_up: Callable[[NodeId], bool]) -> None:
-        """Sets up the sender.
-
-        `holds_up(peer)` tells whether this node must not send rows to that peer yet, for example because transactions from
-        before a change of owners are unfinished.
-        """
+        """`holds_up` tells whether a peer must not get rows yet, because steps from before a change of owners are open."""
         self._shared = shared
         self._peers = shared.peers
         self._topology = shared.topology
@@ -58,9 +50,7 @@ class RowSender:
         self._timer = shared.timers.add(self._forget_idle_readers)
 
     def receive(self, link: Link, question: GetRows) -> None:
-        """Has a worker make the next batch of rows that a peer asks for, and sends it. The question is refused if the epochs
-        differ, or this node cannot read the rows at present.
-        """
+        """Has a worker make the next batch, and sends it. It refuses if the epochs differ, or the rows cannot be read now."""
         refusal = refusals.refuse_epoch(question.epoch, self._topology.epoch)
         if not refusal and self._holds_up(link.peer):  # R11, R12
             refusal = refusals.OVERLOADED
@@ -73,11 +63,7 @@ class RowSender:
         self._store.compute(partial(maker.next_batch, rows_max, bytes_max), partial(self._send, link, question, maker))
 
     def _maker_for(self, peer: NodeId, question: GetRows) -> BatchMaker | None:
-        """Returns the `BatchMaker` that reads the rows which a peer asks for, or None if the store cannot begin a read now.
-
-        If the question has the ticket of this node's last answer to the peer, that read continues. Otherwise a new read
-        begins at the question's `start`.
-        """
+        """Returns the reader of the question's ticket, or else a new one, or None if the store cannot begin a read now."""
         reader = self._readers.pop(peer, None)
         if reader is not None and reader.ticket == question.ticket:
             return reader.maker

@@ -44,21 +44,12 @@ def cannot_copy(shared: SharedState, peer: NodeId) -> Reason | None:
 
 
 class SyncPeer(Remote):
-    """Sends one peer the requests of a comparison of replicas, for its Merkle hashes and its keys. The constructor and all
-    methods may raise RemoteFailed.
-
-    The levels of a Merkle tree are the root, groups of slots, slots and leaves. A large leaf can be divided further into
-    equal *parts*. A *position* is a number that orders the keys by slot, and then by hash.
-    """
+    """Asks one peer for its hashes and keys. The constructor and all methods may raise RemoteFailed."""
 
     def __init__(
         self, shared: SharedState, job: Job, peer: NodeId, obstacle: Callable[[], Reason | None], tally: RepairTally
     ) -> None:
-        """Prepares the requests that the background `job` sends to `peer`.
-
-        `obstacle()` returns a reason if the job has to give up, and otherwise None. If it returns a reason, the methods raise
-        SyncFailed. `tally` counts the bytes of the requests for hashes and keys.
-        """
+        """The methods raise SyncFailed as soon as `obstacle` returns a reason. `tally` counts the bytes of the questions."""
         super().__init__(job, peer, ANSWER_TIMEOUTS * shared.config.request_timeout_ms, partial(_give_up_at, obstacle))
         self.shared = shared
         self._tally = tally
@@ -71,11 +62,8 @@ class SyncPeer(Remote):
             self.pause()
 
     def hashes(self, level: int, numbers: list[int]) -> list[int | None]:
-        """Asks the peer for its Merkle hashes at one level, and returns them.
-
-        Depending on `level`, the hashes are those of the root, of all groups, of the slots in the groups `numbers`, or of the
-        leaves in the slots `numbers`. For the hashes of parts, `numbers` is [start, end, bits]: a range of positions, divided
-        into parts of 2^bits positions.
+        """Returns the peer's hashes at one level, below the groups or slots in `numbers`. For the parts of a leaf, `numbers`
+        is [start, end, bits], and each part has 2^bits positions.
         """
         answer = self.ask(messages.GetHashes, HashesReply, level, numbers)
         self._tally.hash_bytes += self.asked_bytes
@@ -100,11 +88,7 @@ class SyncPeer(Remote):
         return reply
 
     def write(self, chunk: bytes) -> list[tuple[int, int]]:
-        """Sends the peer `chunk`, an encoded list of records that the peer is to merge into its own, and waits for the
-        answer.
-
-        Returns a pair for each record that the peer refuses: the record's index in the list, and the error code.
-        """
+        """Has the peer merge the records of a chunk. Returns the ordinal and the code of each record that it refuses."""
         return self.ask(messages.Write, WriteReply, self.shared.clock.last, chunk)().refused
 
 

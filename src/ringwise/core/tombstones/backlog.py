@@ -26,12 +26,7 @@ class Waiting(NamedTuple):
 
 
 class DeadBacklog:
-    """Counts the *dead records*, those of deleted or expired keys, that cannot be collected while a member of the cluster is
-    down.
-
-    These records are the *backlog*. A count covers the slots of which this node is the first live owner, and goes bucket by
-    bucket.
-    """
+    """Counts this node's share of the waiting records, one bucket at a time."""
 
     def __init__(self, shared: SharedState, own_slots: Callable[[], bytes]) -> None:
         self._peers = shared.peers
@@ -60,11 +55,7 @@ class DeadBacklog:
         return Waiting(*(round((b - a) * 60_000 / (last_ms - first_ms)) for a, b in zip(first, last, strict=True)))
 
     def _count(self) -> float:
-        """Counts the dead records of the next bucket, and returns when to call it again.
-
-        After the last bucket, the sum over all buckets becomes the latest count. While all members are up, it only discards
-        the earlier counts.
-        """
+        """Counts the next bucket, and returns when to go on. While all members are up, it only discards the earlier counts."""
         now_ms = self._now.now_ms
         store = self._store
         if not self._topology.formed or all(map(self._peers.is_up, self._topology.members)):

@@ -32,12 +32,7 @@ PAUSE_MS = 2_000.0  # after a round that failed
 
 
 class TombstoneCollector:
-    """Collects the dead records, those of deleted or expired keys, in the slots of which this node is the first owner.
-
-    A search finds them in the *expiry index*, which lists keys by the time at which they are due for collection. A *round*
-    then checks thousands of them with all owners, and drops them. A round needs all members of the cluster, so its records
-    are *postponed* while a member is away.
-    """
+    """Collects the dead records of the slots whose first owner this node is. While a member is away, they are *postponed*."""
 
     def __init__(
         self,
@@ -81,19 +76,12 @@ class TombstoneCollector:
 
     @property
     def behind_ms(self) -> int:
-        """Returns for how many milliseconds the next entry of the expiry index has been due, which is how far the collection
-        lags.
-        """
+        """Returns how far the collection lags behind the expiry index."""
         return self._search.behind_ms
 
     @property
     def waiting(self) -> int:
-        """Returns about how many dead records this node has yet to collect.
-
-        While a member is away, the result is the last count of the stored dead records, or the number of postponed records if
-        that is greater. Otherwise it is the greatest of three numbers: the records that the search has found, the postponed
-        records, and this node's stored tombstones divided by the number of replicas.
-        """
+        """Returns about how many dead records this node has yet to collect."""
         search = self._search
         if (held_up := self.backlog.present) is not None:
             return max(held_up.records, search.postponed)
@@ -103,22 +91,18 @@ class TombstoneCollector:
 
     @property
     def waits_for(self) -> list[NodeId]:
-        """Returns the members of the cluster that hold up the collection, because they are away or have made the last round
-        fail.
-        """
+        """Returns the members that hold up the collection, because they are away or have made the last round fail."""
         return away if (away := self._search.away) and self.waiting else self._search.postponed_for
 
     @property
     def running(self) -> bool:
-        """Returns whether a round is under way."""
         return self._round is not None
 
     # -- steps
 
     def _step(self) -> float:
-        """Lets the search and the present round each do a portion of their work, and begins a new round if one is due.
-
-        Returns when to call it again.
+        """Lets the search and the round each do a portion of their work, and begins a round if one is due. Returns when to go
+        on.
         """
         topology = self._topology
         search = self._search
@@ -158,9 +142,7 @@ class TombstoneCollector:
     # -- a round
 
     def _begin_round(self) -> None:
-        """Starts a round with the dead records found so far. If a member is away, or this node cannot drop records now, it
-        postpones them instead.
-        """
+        """Starts a round with the records found so far, or postpones them if a member is away or this node cannot drop now."""
         search = self._search
         store = self._store
         away = self._search.away

@@ -40,10 +40,7 @@ class _Outcome(Sink):
 
 
 class ExpiredFields:
-    """Removes the expired fields of hashes that still exist, in the slots of which this node is the first owner.
-
-    An *update* is one read-modify-write that removes some of the expired fields of one hash.
-    """
+    """Runs these updates for the hashes whose first owner this node is."""
 
     def __init__(self, shared: SharedState, updates: Updates) -> None:
         self._shared = shared
@@ -83,7 +80,6 @@ class ExpiredFields:
             self._updates.run(key_of(row_key), step, ALL, _Outcome(self, row_key), 0, bucket)
 
     def end(self, row_key: bytes, has_more: bool) -> None:
-        """Notes that the update of a hash has ended. If the hash has more expired fields, it is queued again."""
         if has_more:
             self._unfinished.append(row_key)
         else:

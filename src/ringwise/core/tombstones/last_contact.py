@@ -32,12 +32,7 @@ class Contact(NamedTuple):
 
 
 class LastContacts:
-    """Knows when this node has last sent anything to each peer.
-
-    Such a *contact* is dated by two values: the node's hybrid clock, and its next actor (V2). An *actor* is a name under
-    which the node writes versions, and later actors have greater names. A write that is later by both values cannot have
-    reached the peer from this node.
-    """
+    """Knows this node's *contact* with each peer: its clock and its next actor when it last sent that peer anything."""
 
     def __init__(self, shared: SharedState, started_ms: int) -> None:
         self._peers = shared.peers
@@ -50,20 +45,16 @@ class LastContacts:
         self._timer = shared.timers.add(self._break_hung_links)
 
     def note_incoming(self, link: Link) -> None:
-        """Remembers a link that a peer has opened.
-
-        If gossip considers that peer dead, a timer is set that will abort the peer's links if the peer stays silent. A
-        hanging process may have connected again only to hang once more.
+        """Remembers a link that a peer has opened. A dead peer is watched, because it may have connected only to hang once
+        more.
         """
         self._peers.incoming[link.peer] = link
         if link.peer in self._peers.dead and not self._timer.is_set:
             self._timer.after(self._peers.timeout_ms)
 
     def _break_hung_links(self) -> float:
-        """Aborts the links to each peer that gossip considers dead, once that peer has also been silent for HUNG_TIMEOUTS
-        request timeouts.
-
-        Returns when to check again.
+        """Aborts the links of dead peers that have been silent for HUNG_TIMEOUTS request timeouts, and returns when to look
+        again.
         """
         peers = self._peers
         now_ms = self._now.now_ms
@@ -83,10 +74,8 @@ class LastContacts:
         return [link for link in links if link is not None and link.connected()]
 
     def note(self) -> None:
-        """Dates the last contact with each peer to which this node has sent a message since the previous call.
-
-        The contact gets the present clock and next actor, so its date may be too late. That is safe: the node then assumes
-        that an absent peer knows more keys than it does, and so frees fewer expired values.
+        """Dates the contacts with the peers that have got a message since the last call. The date may be too late, which is
+        safe: the node then only frees fewer values.
         """
         if sent_to := self._peers.sent_to:
             self._by_peer.update(dict.fromkeys(sent_to, Contact(self._clock.last, self._dots.next_actor)))
@@ -102,30 +91,18 @@ class LastContacts:
 
 
 class Outage:
-    """Tells which writes cannot have reached the members of the cluster that are down, the *absent* members.
-
-    It is made from the *last contacts*: each member that is up reports when it last sent anything to an absent member. A
-    contact consists of a timestamp and the sender's next *actor*, a name under which that node will write versions.
-    """
+    """Tells which writes cannot have reached the absent members, from the last contacts of all members that are up."""
 
     def __init__(self, contacts: Collection[Contact]) -> None:
         self._stamp = max(each.stamp for each in contacts)
         self._first_actors = {each.next_actor[_RUN]: each.next_actor for each in contacts}
 
     def hides(self, run: bytes, stamp: int) -> bool:
-        """Returns whether a write with the timestamp `stamp` cannot have reached the absent members.
-
-        `run` identifies the process that made the write: it is the node's id, followed by a number that changes with each
-        restart.
-        """
+        """Returns whether a write cannot have reached the absent members. `run` is the id and the incarnation of its node."""
         return stamp > self._stamp and run in self._first_actors
 
     def hides_key(self, dead: DeadState) -> bool:
-        """Returns whether the absent members cannot have heard of a key at all. `dead` is the state of that deleted or
-        expired key.
-
-        The result is True if all timestamps and all actors in that state are later than the last contacts.
-        """
+        """Returns whether the absent members cannot have heard of a key, because all its stamps and actors are later."""
         actors = {actor for actor, _ in (*dead.state.vector, *dead.state.cloud)} - {LINEARIZABLE_ACTOR}
         return all(
             self.hides(each[_RUN], dead.first_stamp) and each >= self._first_actors[each[_RUN]] for each in actors

@@ -73,11 +73,7 @@ DeadRecord: TypeAlias = tuple[bytes, bytes, bytes | None]
 
 @dataclass(eq=False, slots=True)
 class Lookup:
-    """Collects the results of comparing a list of tombstones with this node's copies.
-
-    A record is *the same* if this node's copy has the same digest, and *absent* if this node has no copy. The lookup has
-    several *parts*, because each copy on disk is loaded separately.
-    """
+    """Collects which of some dead records this node has with *the same* digest, and which are *absent* here."""
 
     records: Sequence[DeadRecord]
     then: Callable[[Lookup], None]
@@ -88,25 +84,14 @@ class Lookup:
     parts: int = 1  # unfinished parts: one for the records in memory, and one for each record that is being loaded
 
     def finish_part(self, _error: Failure | None = None) -> None:
-        """Notes that one part of the lookup has ended, and calls `then` after the last part.
-
-        An error is ignored: a record that could not be read counts as neither the same nor absent.
-        """
+        """Calls `then` after the last part. A record that could not be read counts as neither the same nor absent."""
         self.parts -= 1
         if not self.parts:
             self.then(self)
 
 
 class LocalTombstones:
-    """Looks up and drops the dead records of this node, when the first owner of their slots asks for that.
-
-    A *dead record* is that of a deleted or expired key, or the versions that a removed member has left in a living
-    collection. The first owner names it by its digest and its *row key*, the key with its bucket's prefix. A node's copy is
-    *the same* if it has that digest. The first owner works in *rounds*: it has all owners check the records, waits until all
-    nodes have finished their running work, has the records checked again, and has them dropped.
-
-    Large collections lie on disk in *pages*. A *stamp* is a timestamp of the hybrid clock.
-    """
+    """An owner's part in the rounds of collection (round.py), also in those of this node."""
 
     def __init__(
         self, shared: SharedState, barrier: QuiescenceBarrier, linearizable: LinearizableKeys, disk_marks: DiskMarks
@@ -159,12 +144,8 @@ class LocalTombstones:
         on_living: Callable[[bytes, IndexedCollection], None],
         on_dead: Callable[[bytes, bytes], None] | None = None,
     ) -> None:
-        """Examines about `limit` keys that the store's expiry index lists as due, and passes the dead records among them to
-        `then`.
-
-        `then` gets each record as its row key and digest. Before that, `on_living` gets the row key and the state of each
-        examined collection that is still alive. `wanted` has a byte for each slot, which says whether to search that slot.
-        `is_held_up` and `on_dead` are passed on to `Store.due`.
+        """Examines about `limit` due keys of the expiry index in the `wanted` slots, and gives `then` the dead records among
+        them. Before that, `on_living` gets each collection that is still alive. `is_held_up` and `on_dead` go to `Store.due`.
         """
         is_dead = self._judge()
         since_ms = self._dead_since_ms
@@ -189,10 +170,8 @@ class LocalTombstones:
         )
 
     def _after_reading(self, members: Iterable[tuple[bytes, bytes]], then: Callable[[], None]) -> None:
-        """Has a worker thread load the pages with these members of collections into the cache, and then calls `then` (B4).
-
-        `members` has pairs of a collection's record and a member's name. A damaged page is not reported here, because `then`
-        gets the same error when it reads that page.
+        """Has a worker load the pages of these (record, member) pairs, and then calls `then` (B4), which meets any damage
+        again.
         """
         self._loader.read_pages(
             lambda: list(starmap(removals.digest_of_member, members)), lambda _: then(), is_long=True
@@ -205,10 +184,8 @@ class LocalTombstones:
         then: Callable[[], None],
         start: int = 0,
     ) -> None:
-        """Calls `work` for each portion of the records from index `start` on, and calls `then` after the last portion.
-
-        The pages that a portion needs are loaded before the call. `work` gets the portion's indexes in `records`, and a
-        function that it must call to continue.
+        """Calls `work` for each portion of the records once its pages are loaded, and `then` after the last. `work` gets the
+        portion's ordinals, and a function that it must call to continue.
         """
         end = len(records)
         members = []
@@ -226,10 +203,7 @@ class LocalTombstones:
             work(range(start, end), following)
 
     def _find(self, named: Sequence[DeadRecord]) -> Iterator[tuple[DeadRecord, int, bytes | None]]:
-        """Returns a triple for each dead record in `named`: the record, its slot, and this node's copy.
-
-        The copy is None if it is not in memory.
-        """
+        """Returns each dead record with its slot and this node's copy, which is None if it is not in memory."""
         # hot path: `slot_of_row` is written out for most keys.
         row_keys = [each[0] for each in named]
         slots = [
@@ -243,14 +217,11 @@ class LocalTombstones:
     # -- checking
 
     def check(self, records: Sequence[DeadRecord], then: Callable[[list[int]], None], floor: int = 0) -> None:
-        """Finds the records that this node agrees to drop, and passes their indexes in `records` to `then`.
+        """Gives `then` the ordinals of the records that are absent here, or the same and dead, once the copies are on the
+        disk.
 
-        This node agrees if it has no copy, or if its copy is the same and is dead by this node's clock. `then` is called only
-        when the copies are synced to the disk.
-
-        `floor` is 0 in the first check of a round. In the second check it is a stamp, and this node refuses write messages
-        with older stamps from now on. The second check does not consult the clock, because all owners have agreed already
-        that the records are dead.
+        `floor` is 0 in the first check of a round. In the second, it is a stamp below which this node refuses writes from now
+        on. That check does not consult the clock, because all owners have agreed that the records are dead.
         """
         if floor and self._shared.observe(floor):
             self._clock.floor = max(self._clock.floor, floor)
@@ -266,10 +237,7 @@ class LocalTombstones:
         self._with_remains(records, partial(self._in_parts, records, look_up, lookup.finish_part))
 
     def _with_remains(self, records: Sequence[DeadRecord], then: Callable[[], None]) -> None:
-        """Has the store cache the `Remains` of each dead key in `records`, and then calls `then`.
-
-        `Remains` are the few facts about a dead key that are enough to check and drop it without another disk read.
-        """
+        """Has the store cache the `Remains` of each dead key, which save further disk reads, and then calls `then`."""
         row_keys = [row_key for row_key, _, member in records if member is None]
         if unknown := list(compress(row_keys, map(not_, self._store.remains(row_keys)))):
             self._store.read_remains(unknown, self._dead_since_ms, then)
@@ -277,12 +245,7 @@ class LocalTombstones:
             then()
 
     def _remains_of(self, records: Sequence[DeadRecord]) -> list[Remains | None]:
-        """Returns, for each of the records, its `Remains`: the cached facts that are enough to check and drop it without a
-        disk read.
-
-        An entry is None unless the cache shows that this node's copy is the same, and is dead by this node's clock. The
-        caller has to look up those records in the store.
-        """
+        """Returns the `Remains` of each record, or None unless they show that this node's copy is the same and dead."""
         # hot path
         live = self._live
         since_ms = self._dead_since_ms
@@ -299,11 +262,7 @@ class LocalTombstones:
         ]
 
     def _look_up(self, lookup: Lookup, ordinals: Sequence[int]) -> None:
-        """Compares the records with these indexes in `lookup.records` with this node's copies, and notes in `lookup` which
-        are the same or absent.
-
-        It loads copies that are not in memory.
-        """
+        """Notes in `lookup` which of these records are the same or absent. It loads the copies that are not in memory."""
         # hot path
         confirmed = lookup.confirmed
         live = self._live
@@ -336,10 +295,7 @@ class LocalTombstones:
         self._turn.asked |= turn_end.TOMBSTONES
 
     def end_turn(self) -> None:
-        """Answers the waiting calls of `check` whose records are synced to the disk by now.
-
-        It runs at the end of an iteration of the event loop, after the writes of that iteration are in the commit log.
-        """
+        """Answers the checks whose records are on the disk by now. It runs after the writes of the turn are logged."""
         store = self._store
         waiting = self._unsynced
         for lookup, _ in reversed(waiting):
@@ -358,10 +314,8 @@ class LocalTombstones:
     # -- dropping
 
     def drop(self, records: Sequence[DeadRecord], stamp: int, then: Callable[[], None]) -> None:
-        """Drops those dead records of which this node's copy is still the same, and calls `then` right after the last one.
-
-        From now on, this node refuses write messages with stamps older than `stamp`. If `stamp` is too far ahead of this
-        node's clock, it only calls `then`.
+        """Drops the records whose copies are still the same, and refuses writes from before `stamp` from now on. If `stamp`
+        is too far ahead of this node's clock, it only calls `then`.
         """
         if self._shared.observe(stamp):
             self._clock.floor = max(self._clock.floor, stamp)
@@ -372,12 +326,9 @@ class LocalTombstones:
             then()
 
     def _drop(self, records: Sequence[DeadRecord], stamp: int, then: Callable[[], None]) -> None:
-        """Drops the dead records of one portion whose copies are still the same, and calls `then`. A copy on disk is
-        dropped as soon as it is loaded, because the cache may be too small for them all.
+        """Drops one portion. A copy on disk goes as soon as it is loaded, because the cache may be too small for them all.
 
-        A linearizable key is not dropped at once. It keeps a record that says only that the key is linearizable, and a later
-        round drops that record (V10). Nothing is dropped while the store has failed, or while this node has to keep its
-        records for a backup (S8).
+        A linearizable key keeps a record with only its flag, which a later round drops (V10).
         """
         # S8: the first owner keeps the records, too, and finds them again.
         if self._shared.keeps_records or self._store.failed:
@@ -431,10 +382,7 @@ class LocalTombstones:
         loads.finish_part()
 
     def _drop_remains(self, records: Sequence[DeadRecord]) -> list[DeadRecord]:
-        """Drops the dead records that need no disk read, because the store's cache shows that their copies are the same.
-
-        Returns the other records.
-        """
+        """Drops the records that need no disk read, and returns the others."""
         # hot path
         known = self._remains_of(records)
         owners = self._topology.owners
@@ -460,11 +408,6 @@ class LocalTombstones:
     # -- questions of other nodes
 
     def answer_check(self, link: Link, message: CheckTombstones) -> None:
-        """Answers the first owner's message with the indexes of the dead records that this node agrees to drop, or with a
-        refusal.
-
-        This node agrees if its copy is the same and dead, or if it has no copy.
-        """
         refusal = self._refusal(message.epoch) or (0 if _is_whole(message) else refusals.DAMAGED)
         if not refusal and len(self._unsynced) >= QUESTIONS_MAX:
             refusal = refusals.OVERLOADED
@@ -479,40 +422,20 @@ class LocalTombstones:
         self.check(_records_in(message), checked, message.floor)
 
     def answer_quiesce(self, link: Link, message: Quiesce) -> None:
-        """Replies to a peer's `Quiesce` message once the work that is running on this node now has finished.
-
-        The message gets no reply if this node refuses its topology epoch, or if its stamp is too far ahead. The peer then
-        times out.
-        """
+        """Replies once this node is quiescent. There is no reply if the epochs differ, or the stamp is too far ahead."""
         if not self._refusal(message.epoch) and self._shared.observe(message.stamp):
             self.quiesce(lambda: self._peers.post(link, encode(QuiesceReply(message.id))), link.peer)
 
     def quiesce(self, then: Callable[[], None], asker: NodeId) -> None:
-        """Calls `then` when the work that is running on this node now has finished, and all nodes have stored a new disk mark
-        of this node.
-
-        A *disk mark* is a marker of how recent the data on a node's disk are. By the mark, the other nodes recognise and
-        refuse this node if it restarts from an older copy of its disk. Such a copy could have values whose tombstones were
-        dropped (T9).
-        """
+        """Calls `then` when the present work has ended, and all members have stored a new disk mark of this node (T9)."""
         self._barrier.ask(partial(self._disk_marks.publish, then, asker), asker)
 
     @property
     def publish_ms(self) -> float:
-        """Returns how many milliseconds a node may need to have its disk mark stored by all nodes (T9).
-
-        A *disk mark* is a marker of how recent the data on a node's disk are. A node has its mark stored before it answers a
-        `Quiesce` message, so the asking node has to wait that much longer.
-        """
+        """Returns how long a node may need to have its disk mark stored, which the asker of `Quiesce` has to wait longer (T9)."""
         return self._disk_marks.publish_ms
 
     def answer_drop(self, link: Link, message: DropTombstones) -> None:
-        """Drops the dead records that the first owner's message names, and replies afterwards. If this node cannot drop them,
-        it replies with a refusal.
-
-        The first owner has already checked that each owner's copy is the same or absent, and that no node is still working
-        with an older value.
-        """
         refusal = self._refusal(message.epoch) or (0 if _is_whole(message) else refusals.DAMAGED)
         if refusal:
             self._peers.post(link, encode(DropReply(message.id, refusal)))
@@ -534,10 +457,6 @@ def _records_in(message: CheckTombstones | DropTombstones) -> list[DeadRecord]:
 
 
 def _is_whole(message: CheckTombstones | DropTombstones) -> bool:
-    """Returns whether a message about tombstones is well-formed.
-
-    It must name at least one key, and have one digest for each key. Its list `members` must be empty, or have one entry for
-    each key.
-    """
+    """Returns whether a message names at least one key, with a digest for each, and with a member for each or for none."""
     count = len(message.row_keys)
     return bool(count) and len(message.digests) == DIGEST_BYTES * count and len(message.members) in (0, count)

@@ -26,11 +26,8 @@ STEP_MS = 10.0  # between two steps while it has work
 
 
 class CollectionPace:
-    """Decides how much work the tombstone collector may do in each *step*, which is one call of the collector's timer.
-
-    The collector has a budget of working time. Clients' writes add to that budget, so that collection keeps up with them. A
-    *page* is the portion of keys that the collector examines at once in the store's expiry index, or sends to an owner in one
-    message.
+    """The collector's budget. Its *step* is one call of its timer, and its *page* is the keys that it examines or sends at
+    once.
     """
 
     def __init__(self, shared: SharedState) -> None:
@@ -51,10 +48,8 @@ class CollectionPace:
         return self._account.may_work
 
     def begin_step(self) -> int:
-        """Sets the time budget and the page size for the step that begins now, from the node's load since the last step.
-
-        Returns the number of writes since the last step. That number is scaled up if keys have fewer than USUAL_OWNERS
-        owners. It also includes several writes for each member that was removed from a collection.
+        """Sets the budget and the size of a page from the load since the last step. Returns the weighted number of writes
+        since.
         """
         # Until the removals of a turn are logged, the count of the store is too low by these.
         writes = max(0, self._store.written - self._written)
@@ -80,20 +75,14 @@ class CollectionPace:
         self._slept_ms = max(STEP_MS, next_ms - self._now.now_ms)
 
     def pay(self, found: int, looked: int) -> None:
-        """Charges the budget for one page of the expiry index.
-
-        `looked` is the number of entries that the collector has examined. `found` is the number of tombstones and expired
-        records among them.
+        """Charges the budget for a page, in which the collector has `looked` at so many entries and `found` so many dead
+        records.
         """
         # For each record that it finds, the other owners find one that it has to drop. Stale entries are cheap.
         self._account.spend(cost_ms(KEY_READS * len(self._topology.owners[0]) * found or looked / 2))
 
     def _take_member_writes(self) -> int:
-        """Returns how many extra writes this step counts for the members that clients have removed from collections.
-
-        Each removed member counts as WRITES_PER_MEMBER writes. These writes are spread over the steps of about SPREAD_MS, and
-        each is returned only once.
-        """
+        """Returns how many writes this step counts for removed members. They are spread over about SPREAD_MS."""
         uncounted = WRITES_PER_MEMBER * self._store.removed_members - self._member_writes
         writes = ceil(uncounted * min(1.0, self._slept_ms / SPREAD_MS))
         self._member_writes += writes

@@ -28,11 +28,7 @@ GENERATIONS = 3
 
 
 class Background(Protocol):
-    """A part of the node that may hold records in memory, and write them later.
-
-    Tombstone collection has to wait until it holds none, because an old record could bring back a deleted value. Only parts
-    that do not run as background jobs implement this, since the quiescence barrier sees all jobs by itself (core/jobs/).
-    """
+    """A part of the node that may hold records and write them later, and is no job. The barrier sees all jobs by itself."""
 
     @property
     def is_quiescent(self) -> bool:
@@ -50,11 +46,7 @@ class _Question:
 
 
 class QuiescenceBarrier:
-    """Tells when all work that was under way on this node at some moment has finished.
-
-    A *question* is one call of `ask` that waits for this. Questions are few, because each member of the cluster asks one at a
-    time. A *turn* is one iteration of the event loop.
-    """
+    """Answers the questions for quiescence. They are few, because each member asks one at a time."""
 
     def __init__(
         self,
@@ -63,11 +55,8 @@ class QuiescenceBarrier:
         background: Sequence[Background],
         has_steps: Callable[[int], bool],
     ) -> None:
-        """Creates the barrier.
-
-        `has_steps` tells the barrier about forwarded updates and scripts, which their senders may still repeat (R19). It
-        takes the id of one of this node's requests. It returns whether such an operation began no later than that request,
-        and is still unfinished.
+        """`has_steps` gets the id of a request of this node. It tells whether a forwarded step that began no later is
+        unfinished, so that its sender may still repeat it (R19).
         """
         self._shared = shared
         self._peers = shared.peers
@@ -83,20 +72,15 @@ class QuiescenceBarrier:
         self._turn.on(turn_end.QUIESCENCE, self.end_turn)
 
     def ask(self, then: Callable[[], None], asker: Hashable = None, absent: Sequence[NodeId] = ()) -> None:
-        """Calls `then` at the end of a turn, once all work that is under way now has finished, including the work that it
-        starts.
-
-        The call replaces any unanswered question of the same `asker`. Undelivered hints count as unfinished work, except for
-        the hints for the `absent` members (V12).
+        """Calls `then` at the end of a turn, once this node is quiescent. It replaces an open question of the same `asker`.
+        Hints for the `absent` members do not count (V12).
         """
         self._new[asker or then] = then, absent
         self._turn.asked |= turn_end.QUIESCENCE
 
     def end_turn(self) -> None:
-        """Registers the questions of this turn, and answers those whose work has ended.
-
-        It runs at the end of a turn of the event loop, when all requests of the turn have been sent. So every unfinished
-        operation shows as a pending request to a peer or to the disk.
+        """Takes the new questions, and answers those whose work has ended. All requests of the turn are sent by now, so every
+        unfinished operation shows as a pending request or load.
         """
         if self._new:
             new = self._new
@@ -110,12 +94,7 @@ class QuiescenceBarrier:
             self._turn.next |= turn_end.QUIESCENCE
 
     def _answer(self, question: _Question) -> bool:
-        """Calls the question's callback if the awaited work has finished and the commit log is synced. Returns whether it has
-        made the call.
-
-        Work can start more work as it finishes, as a read starts a read repair. So the question waits GENERATIONS times, each
-        time for the work that is under way when the previous wait ends.
-        """
+        """Answers a question if its last generation has ended and the log is synced, and returns whether it has."""
         if not (self._hints.is_quiescent_without(question.absent) if question.absent else self._hints.is_quiescent):
             return False
         if self._peers.has_pending(question.last_request) or self._loader.has_pending(question.last_load):
@@ -134,10 +113,8 @@ class QuiescenceBarrier:
         return True
 
     def _is_on_disk(self, question: _Question) -> bool:
-        """Returns whether the commit log is synced far enough to answer the question.
-
-        The first call for a question notes the present end of the log, and asks for a sync up to there. Without that sync, a
-        power failure could bring back records that this node has handed over to another node and then deleted.
+        """Returns whether the log is synced up to where it ended at the first call. Otherwise a power failure could bring
+        back records that this node has handed over and deleted.
         """
         store = self._store
         if question.log_offset < 0:

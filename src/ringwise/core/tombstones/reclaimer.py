@@ -64,7 +64,7 @@ QUIESCE_TIMEOUTS = 10  # A request to a hung member takes two request timeouts t
 
 
 class Candidate(NamedTuple):
-    """An expired record whose space may be freed while some members of the cluster are down (the *absent* members)."""
+    """An expired record whose space may be freed while members are absent."""
 
     slot: int
     row_key: bytes
@@ -75,12 +75,7 @@ class Candidate(NamedTuple):
 
     @classmethod
     def of(cls, row_key: bytes, record: bytes, wall_ms: int) -> Candidate | None:
-        """Returns a candidate for the record of a deleted or expired key, or None if the record has no values whose space
-        could be freed.
-
-        It also returns None for a record that has to stay as it is, such as one in a bucket that evicts keys.
-        A worker thread may call this method.
-        """
+        """Returns a candidate, or None if the record has no values to free, or has to stay as it is. A worker may call this."""
         if is_memory_row(row_key) or not may_have_remainder(record):
             return None
         dead = DeadState.of(record, wall_ms)
@@ -93,9 +88,7 @@ class Candidate(NamedTuple):
 
     @property
     def weight(self) -> int:
-        """Returns the cost of the candidate in memory and time, which grows with its number of versions. A key with one value
-        costs 1.
-        """
+        """Returns the cost in memory and time, which is 1 for a key with one value."""
         return 1 + len(self.dead.state.siblings) // VERSIONS_OF_KEY
 
     def is_hidden_by(self, outage: Outage) -> bool:
@@ -104,10 +97,7 @@ class Candidate(NamedTuple):
         return outage.hides(*origin) if origin else outage.hides_key(self.dead)
 
     def covers(self, copy: bytes) -> bool:
-        """Returns whether this record includes all writes that a peer's `copy` of the key has seen.
-
-        For a large collection, `copy` may have only the causal context, without the members.
-        """
+        """Returns whether this record includes all writes that a peer's `copy`, or its stub, has seen."""
         theirs = progress_of(copy) if is_stub(copy) else Progress.of(versions.seen_dots(copy))
         return Progress.of(self.dead.state).includes(theirs)
 
@@ -116,13 +106,7 @@ Copies = list[tuple[Candidate, list[NodeId]]]  # Each candidate comes with the p
 
 
 class Reclaimer:
-    """Frees the space of expired values while tombstone collection has to wait for members of the cluster that are down.
-
-    If these *absent* members cannot have heard of a key, it replaces the key's expired record by its *remainder*: the same
-    record without its values. The proof comes from the *last contacts*, the times at which the other nodes last sent anything
-    to an absent member. A *candidate* is an expired record that may qualify. The reclaimer works in rounds, in the slots of
-    which this node is the first live owner.
-    """
+    """Replaces expired records by their *remainders*, which lack the values, in the slots whose first live owner this node is."""
 
     def __init__(
         self,
@@ -161,11 +145,8 @@ class Reclaimer:
         return sorted(node for node in self._topology.members if not self._peers.is_up(node))
 
     def add(self, candidates: Sequence[Candidate]) -> None:
-        """Queues candidates for the next round, as far as the round has room.
-
-        It skips a candidate that was written before this node's last contact with an absent member. It queues nothing while
-        all members are up. It also queues nothing while the cluster uses the data format of a release that does not know
-        remainders (T6).
+        """Queues candidates for the next round, if members are absent, the round has room, and the cluster's format allows it
+        (T6).
         """
         if candidates and (absent := self.absent) and self._topology.format >= FORMAT_BEFORE:
             stamp = self._contacts.with_any(absent).stamp
@@ -221,11 +202,8 @@ class Reclaimer:
                 self._replace([(each, peers) for each, peers in copies if each.is_hidden_by(outage)], absent)
 
     def _quiesce(self, absent: list[NodeId]) -> tuple[Outage, int]:
-        """Waits until all members that are up have finished their running work, and have reported their last contacts.
-
-        Returns these contacts as an `Outage`, together with the earliest wall-clock time that a member has reported. A value
-        that has expired by that time is expired for every later command on any node. Raises RemoteFailed if a member does not
-        answer.
+        """Waits until all live members are quiescent. Returns their last contacts, and the earliest of their wall clocks:
+        what has expired by then is expired for every later command. Raises RemoteFailed.
         """
         answers = [remote.ask(QuiesceWithout, LastContact, absent) for remote in self._remotes.values()]
         own: list[LastContact] = []
@@ -243,11 +221,8 @@ class Reclaimer:
         return Outage([Contact(each.stamp, each.next_actor) for each in replies]), min(each.wall_ms for each in replies)
 
     def _compare(self, frame: list[Candidate], absent: list[NodeId]) -> Copies:
-        """Reads the peers' copies of the candidates in `frame`, and returns the candidates for which no peer has a write that
-        this node lacks.
-
-        Each returned candidate comes with the list of the peers that have a copy. Usually only a key's owners are asked. If
-        one owner is absent, all peers are asked, because any peer may be a fallback node for that owner.
+        """Returns the candidates of which no peer has a write that this node lacks, each with the peers that have a copy. If
+        an owner is absent, all peers are asked, because any may be its fallback node.
         """
         asked = defaultdict[NodeId, list[bytes]](list)
         copies = {each.row_key: (each, list[NodeId]()) for each in frame}
@@ -274,11 +249,8 @@ class Reclaimer:
         return [each for row_key, each in copies.items() if row_key not in objected]
 
     def _replace(self, copies: Copies, absent: list[NodeId]) -> None:
-        """Replaces each candidate's record by its remainder, here and at the peers that `copies` lists for the candidate.
-
-        Internal records that hold a command's reply or a transaction's outcome are dropped instead. Their keys were never
-        used before, so no older value can come back. A peer that misses the message keeps the whole record, until
-        anti-entropy or hinted handoff brings it the remainder.
+        """Replaces each record by its remainder, or drops it, here and at its peers. A peer that misses the message keeps the
+        whole record until repair or a hint brings the remainder.
         """
         remainders = defaultdict[tuple[NodeId, NodeId], list[Row]](list)
         dropped = defaultdict[NodeId, list[Candidate]](list)
@@ -317,10 +289,8 @@ class Reclaimer:
             self._job.pause()
 
     def _replace_own(self, each: Candidate) -> Row | None:
-        """Replaces this node's expired record by its remainder, and returns the write to send to the peers that have a copy.
-
-        Returns None if the record differs from the candidate by now, or if it cannot be written at present. For a
-        linearizable key it also returns None, after it has asked the owners to delete the key by Paxos instead.
+        """Replaces this node's record, and returns the row for the peers. Returns None if the record has changed or cannot be
+        written now, and for a linearizable key, whose owners it asks to delete it.
         """
         slot = each.slot
         row_key = each.row_key
@@ -349,11 +319,7 @@ class Reclaimer:
     # -- for the rounds of any member
 
     def answer(self, link: Link, message: QuiesceWithout) -> None:
-        """Replies to a peer with this node's last contact with the absent members, once this node's running work has
-        finished.
-
-        The message gets no reply if this node refuses its topology epoch. The peer then times out.
-        """
+        """Replies with the last contact once this node is quiescent. There is no reply if the epochs differ."""
         if message.absent and not refusals.refuse_epoch(message.epoch, self._topology.epoch):
             self._when_quiescent(
                 link.peer, message.id, message.absent, lambda reply: self._peers.post(link, encode(reply))
@@ -369,11 +335,7 @@ class Reclaimer:
 
 
 def _frames(candidates: list[Candidate], factor: int) -> Iterator[list[Candidate]]:
-    """Yields the candidates in groups, each of which fills about `factor` network messages.
-
-    All keys of a group have the same bucket prefix. So a group never mixes buckets, nor keys from before and after a flush
-    (T5).
-    """
+    """Yields the candidates in groups that fill about `factor` frames. A group has keys of one bucket and incarnation (T5)."""
     frames = defaultdict[bytes, list[Candidate]](list)
     shares = defaultdict[bytes, float](float)
     for each in candidates:

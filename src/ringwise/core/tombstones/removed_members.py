@@ -31,11 +31,7 @@ class _Run(NamedTuple):
 
 
 class RemovedMembers:
-    """Lists the members that were removed from collections, so that tombstone collection can drop the tombstones of these
-    members.
-
-    The collections wait in a queue and take turns, so a large one holds up no other.
-    """
+    """The queue of these collections. They take turns, so that a large one holds up no other."""
 
     def __init__(self, shared: SharedState) -> None:
         self._live = shared.buckets.live
@@ -52,10 +48,8 @@ class RemovedMembers:
         self.waiting.setdefault(row_key, _Run(state, range(state.removed.size)))
 
     def find(self, limit: int, then: Callable[[list[tuple[int, DeadRecord]], int], None]) -> None:
-        """Has a worker thread examine the next `limit` removed members of the waiting collections, and then calls `then`.
-
-        The first argument of `then` lists the members that were removed more than `collect_after_ms` ago, each with the slot
-        of its collection. The second argument is the number of members examined.
+        """Has a worker examine the next `limit` removed members. `then` gets those that were removed more than
+        `collect_after_ms` ago, each with its slot, and the number of members examined.
         """
         runs: dict[bytes, _Run] = {}
         left = limit

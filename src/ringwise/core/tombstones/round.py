@@ -56,12 +56,7 @@ class RoundFailed(Exception):
 
 
 class Round:
-    """Runs one round of tombstone collection: it checks some *dead records*, those of deleted or expired keys, with all their
-    owners, and has them dropped.
-
-    The round runs on a fiber, which the collector resumes in each *step*, one call of the collector's timer. A *frame* is one
-    network message, and a *stamp* is a timestamp of the hybrid clock. Each method that waits may raise RoundFailed.
-    """
+    """One round, on a fiber that the collector resumes in each of its steps. Each method that waits may raise RoundFailed."""
 
     def __init__(
         self, shared: SharedState, job: Job, local: LocalTombstones, pace: CollectionPace, candidates: Candidates
@@ -85,12 +80,6 @@ class Round:
         return bool(self._unsent) and self._sent_ms == self._now.now_ms
 
     def run(self) -> None:
-        """Checks the dead records with all owners, waits until all nodes have finished their running work, checks the records
-        again, and has them dropped.
-
-        A record is left out if an owner has a different copy, or does not consider it dead. Raises RoundFailed if a node
-        refuses, or does not answer in time.
-        """
         self._check(floor=0)
         if self._candidates.records:
             stamp = self._wait_for_quiescence()
@@ -101,10 +90,8 @@ class Round:
     # -- the phases
 
     def _check(self, floor: int) -> None:
-        """Asks all owners about the round's records, and keeps only the records that every owner agrees to drop.
-
-        An owner agrees if its copy is dead and has the same digest, or if it has no copy. `floor` is 0 in the first check. In
-        the second check it is a stamp, and the owners refuse writes in frames with older stamps from then on.
+        """Keeps only the records that every owner agrees to drop. `floor` is 0 in the first check, and the stamp in the
+        second.
         """
         for owner, records, reply in self._ask_owners(self._candidates.by_owner, partial(self._ask_to_check, floor)):
             self._note_agreement(owner, records, reply.ordinals)
@@ -131,10 +118,8 @@ class Round:
         return stamp
 
     def _drop(self, stamp: int) -> None:
-        """Has all owners drop the checked records, and waits for their replies.
-
-        This node drops its own copies last. If another owner misses the request, this node thus still has the records, and
-        finds them again for a later round.
+        """Has all owners drop the records. This node is the last, so that it finds them again if another owner misses the
+        request.
         """
         self._clock.floor = max(self._clock.floor, min(stamp, self._clock.last))  # V7: it may have been set back
         me = self._peers.me
@@ -165,11 +150,8 @@ class Round:
     def _ask_owners(
         self, owners: Iterable[NodeId], ask: Ask, in_flight_max: float = inf
     ) -> Iterator[tuple[NodeId, list[DeadRecord], Any]]:
-        """Sends each owner its records in frames, by calling `ask`. Yields (owner, records of the frame, reply) for each
-        reply.
-
-        An owner gets at most one frame in each step, so that the event loop is never held up for long. An owner has at most
-        `in_flight_max` unanswered frames.
+        """Sends each owner its records by `ask`, and yields (owner, records, reply) for each frame. An owner gets at most one
+        frame in a step, so that the event loop is never held up for long.
         """
         began_ms = self._sent_ms = self._now.now_ms
         self._unsent = dict.fromkeys(sorted(owners), 0)
@@ -188,11 +170,7 @@ class Round:
                 yield question.peer, asked.pop(question), question.replies[0]
 
     def _take_frame(self, owner: NodeId, began_ms: float) -> list[DeadRecord]:
-        """Returns the next records to send to an owner, and notes them as sent.
-
-        The list is empty if the link to the owner is down or congested, or if the next frame is not due yet. The frames to
-        one owner are spread over up to PHASE_MS, which begin at `began_ms`.
-        """
+        """Returns the next records for an owner, or none if its link is down or full, or the next frame is not due yet."""
         link = self._peers.links.get(owner)
         if owner != self._peers.me and (link is None or not link.ready()):
             return []
@@ -211,19 +189,13 @@ class Round:
         return self._sent_ms + DEADLINES * self._config.request_timeout_ms
 
     def _give_up_if_late(self, awaited: Iterable[NodeId], deadline_ms: float) -> None:
-        """Raises RoundFailed with the `awaited` members if the deadline has passed, the topology has changed, or this node's
-        store has failed.
-        """
+        """Raises RoundFailed if the deadline has passed, the topology has changed, or this node's store has failed."""
         if self._now.now_ms > deadline_ms or self._candidates.epoch != self._topology.epoch or self._store.failed:
             raise RoundFailed(awaited)
 
 
 def _columns(records: list[DeadRecord]) -> tuple[list[bytes], bytes, list[bytes | None]]:
-    """Splits a list of tombstones, each a (key, digest, member name), into three fields of a message.
-
-    The fields are the keys, the concatenated digests, and the member names. A member name is None unless the tombstone is
-    that of one member of a collection. If all names are None, the third field is an empty list.
-    """
+    """Returns the row keys, the joined digests and the members of a message. The last list is empty if no record has a member."""
     members = [member for _, _, member in records]
     has_members = members.count(None) < len(members)
     digests = b"".join([digest for _, digest, _ in records])

@@ -39,10 +39,7 @@ ROUND_KEYS_MIN, ROUND_KEYS_MAX = 5_000, 100_000
 
 
 class Candidates:
-    """The records of deleted or expired keys that one round of tombstone collection tries to drop.
-
-    All of them were found under one epoch of the topology.
-    """
+    """The dead records of one round, all of which were found under one epoch."""
 
     def __init__(self, epoch: int) -> None:
         self.epoch = epoch
@@ -58,22 +55,13 @@ class Candidates:
             self.by_owner.setdefault(owner, []).append(record)
 
     def make_room(self, keys: int) -> None:
-        """Raises the number of records that the round may take by `keys`, to at most ROUND_KEYS_MAX.
-
-        It does nothing while the round has no records.
-        """
+        """Lets a round that has records take `keys` more, up to ROUND_KEYS_MAX."""
         if self.records:
             self.room = min(self.room + keys, ROUND_KEYS_MAX - len(self.records))
 
 
 class DeadRecordSearch:
-    """Finds dead records for tombstone collection, in the slots of which this node is the first owner.
-
-    A *dead record* is that of a deleted or expired key, or of a member that was removed from a collection. The *expiry index*
-    of the store lists keys by the time at which they are due for collection. A *page* is the portion of entries that the
-    search examines at once. A *round* checks the found records with all owners, and drops them. A *step* is one call of the
-    collector's timer.
-    """
+    """Finds dead records in the slots whose first owner this node is, and calls `on_page` after each page."""
 
     def __init__(
         self,
@@ -85,7 +73,6 @@ class DeadRecordSearch:
         pace: CollectionPace,
         on_page: Callable[[], None],
     ) -> None:
-        """Creates the search. It calls `on_page` whenever it has finished a page."""
         self._peers = shared.peers
         self._topology = shared.topology
         self._now = shared.now
@@ -114,16 +101,11 @@ class DeadRecordSearch:
 
     @property
     def away(self) -> list[NodeId]:
-        """Returns the nodes that keep a round from beginning.
-
-        These are the nodes that are down. If all nodes are up, they are the new nodes that are still copying their data.
-        """
+        """Returns the members that keep a round from beginning: those that are down, or else those that still copy their data."""
         return self._reclaimer.absent or sorted(self._topology.bootstrapping)
 
     def take(self) -> Candidates:
-        """Hands the records found so far to a round, and starts a new list. The search skips these records until `give_back`
-        is called.
-        """
+        """Hands the records found so far to a round. The search skips them until `give_back` is called."""
         self.taken, self.found = self.found, Candidates(self._topology.epoch)
         return self.taken
 
@@ -131,18 +113,12 @@ class DeadRecordSearch:
         self.taken = Candidates(0)
 
     def note_postponed(self, records: int, members: list[NodeId]) -> None:
-        """Notes for `ringwise status` how many dead records could not be collected, and which nodes (`members`) were the
-        reason.
-
-        The arguments 0 and [] clear that information.
-        """
+        """Notes for `ringwise status` how many records could not be collected, and which members were the reason."""
         self.postponed = records
         self.postponed_for = members
 
     def forget(self) -> None:
-        """Discards the records and collections that were found for the next round. The expiry index will list them again
-        later.
-        """
+        """Discards what was found for the next round. The expiry index lists it again later."""
         self.found = Candidates(self._topology.epoch)
         self._members.waiting.clear()
 
@@ -150,9 +126,6 @@ class DeadRecordSearch:
 
     @property
     def next_page_ms(self) -> float:
-        """Returns when the next page is due: at once if a collection has removed members left to examine, and otherwise when
-        the expiry index is to be read again.
-        """
         return SOON if self._members.waiting else self._next_index_ms
 
     @property
@@ -161,18 +134,11 @@ class DeadRecordSearch:
         return inf if self._is_finding or self.found.room <= 0 else self.next_page_ms
 
     def step(self, *, may_search: bool) -> None:
-        """Starts to examine the few pages that one step of the collector allows. If `may_search` is false, it asks for no
-        further page.
-        """
         self._looks_left = PAGES_AT_ONCE * self._pace.portion if may_search else 0
         self._find()
 
     def _find(self) -> None:
-        """Starts to examine the next page, if one is due, the collector has working time left, and the next round has room.
-
-        A page comes from one of two sources, which take turns: the expiry index, or the removed members of the collections
-        that were found in that index.
-        """
+        """Begins the next page, if one is due and allowed. The expiry index and the removed members of collections take turns."""
         is_full = self.found.room <= 0 or not self._pace.may_work or self._fields.is_full
         is_early = self._now.now_ms < self.next_page_ms or self._looks_left <= 0
         if self._is_finding or is_full or is_early:
@@ -195,11 +161,7 @@ class DeadRecordSearch:
     def _find_in_outage(
         self, limit: int, then: DueCallback, on_living: Callable[[bytes, IndexedCollection], None]
     ) -> None:
-        """Reads one page of the expiry index while a node is away, so that no round can begin.
-
-        The dead records go to the `Reclaimer`, which frees the space of their values in the meantime. So `then` is called
-        with an empty list of records.
-        """
+        """Reads a page of the expiry index while a member is away. The dead records go to the reclaimer, and `then` gets none."""
         candidates = list[Candidate | None]()
         since_ms = self._now.wall_ms - self._config.collect_after_ms
 
@@ -213,11 +175,7 @@ class DeadRecordSearch:
         self._local.find_due(min(limit, PAGE_NAMES // 2), self.live_slots(), True, found, on_living, on_dead)
 
     def _add_collection(self, epoch: int, row_key: bytes, state: IndexedCollection) -> None:
-        """Queues the cleanup of a collection that still exists.
-
-        The cleanup removes up to three things: expired hash fields, the tombstones of removed members, and members that are
-        left from a time when the key had another type.
-        """
+        """Queues the cleanup of a living collection: its expired fields, its removed members and its replaced types."""
         if 0 < state.totals.first_expiry_ms <= self._now.wall_ms - self._config.collect_after_ms:
             self._fields.add(row_key)
         if state.removed.size and epoch == self.found.epoch:
@@ -242,11 +200,7 @@ class DeadRecordSearch:
         self._on_page()
 
     def _add_found(self, epoch: int, records: list[tuple[int, DeadRecord]], looked: int) -> None:
-        """Adds the dead records of a finished page to the next round, and charges the collector's time budget for the page.
-
-        `records` has pairs of a slot and a record. `looked` is the number of entries examined. The records are ignored if the
-        topology has changed since `epoch`.
-        """
+        """Adds the (slot, record) pairs of a page to the next round, unless the epoch has changed, and pays for the page."""
         self._is_finding = False
         self._looks_left -= max(looked, self._pace.portion)
         now_ms = self._now.now_ms
@@ -267,9 +221,7 @@ class DeadRecordSearch:
     # -- slots
 
     def _own_slots(self) -> bytes:
-        """Returns a byte for each slot. The byte is 1 if this node is the slot's first owner and the slot is not moving (T4),
-        and otherwise 0.
-        """
+        """Returns a byte for each slot, which is 1 if this node is its first owner and it is not moving (T4)."""
         topology = self._topology
         me = self._peers.me
         if self._first_owned[0] != topology.epoch:
@@ -279,9 +231,7 @@ class DeadRecordSearch:
         return self._first_owned[1]
 
     def live_slots(self) -> bytes:
-        """Returns a byte for each slot. The byte is 1 if this node is the first of the slot's owners that are up, and
-        otherwise 0.
-        """
+        """Returns a byte for each slot, which is 1 if this node is its first live owner."""
         if self._first_live[0] != (state := (self._topology.epoch, self.away)):
             me = self._peers.me
             is_up = self._peers.is_up

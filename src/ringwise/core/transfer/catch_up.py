@@ -52,9 +52,7 @@ Callback = Callable[[bytes | None], None]  # gets the merged state, or None if t
 
 @dataclass(eq=False)
 class MissingChanges:
-    """Describes one request to a peer for the changes that this node's copy of a key lacks. Has the callbacks that wait for
-    the result.
-    """
+    """One question for the changes that this node's copy of a key lacks, with the callbacks that wait for the result."""
 
     slot: int
     row_key: bytes
@@ -71,9 +69,7 @@ class MissingChanges:
             (self.impatient if peer_waits else self.patient).append(then)
 
     def note_slow(self) -> None:
-        """Notes that fetching the changes will take long. Some callbacks have to answer a request of another node. These
-        callbacks get None at once, so that the request does not time out.
-        """
+        """Notes that the work will take long. Callbacks for which a peer waits get None at once, so that it does not time out."""
         self.is_slow = True
         self._answer_impatient(None)
 
@@ -94,12 +90,7 @@ RunTransfer = Callable[[Transfer, bytes], Transferred]  # also gets the result o
 
 
 class CatchUp:
-    """Gets the changes of a large collection that this node lacks from another owner, the *peer*. Also answers such questions
-    of other nodes.
-
-    A *state* is the content of a key's record. A few changes come in one message as a *delta*, a record with only the changed
-    members. For a very large collection, a *transfer* builds the new state in the background, in bounded memory.
-    """
+    """Gets the changes of a large collection that this node lacks from a peer, and answers such questions of other nodes."""
 
     def __init__(self, shared: SharedState, staged: StagedCopies) -> None:
         self._shared = shared
@@ -125,10 +116,8 @@ class CatchUp:
         return self._transfers.has_since(row_key, self._now.now_ms - self._peers.timeout_ms / 4)
 
     def is_backlogged(self, row_key: bytes, local: bytes) -> bool:
-        """Returns whether this node should refuse further deltas of a collection, so that their senders keep them as hints.
-
-        That is so if a long transfer of the collection is under way, and this node's record `local` has already taken many
-        changes out of order. Each such change makes the next one slower.
+        """Returns whether this node should refuse further deltas of a collection that it is copying, so that they become
+        hints.
         """
         if not (self._transfers.running and self.is_copying(row_key)):
             return False
@@ -137,9 +126,7 @@ class CatchUp:
         return deltas.is_delta(local) and len(local) > BACKLOG_BYTES_MAX
 
     def is_long_join(self, row_key: bytes, local: bytes, record: bytes) -> bool:
-        """Returns whether the caller has to use the method `join` to merge a peer's `record` into this node's record `local`.
-        That is so if a plain merge might keep very many members in memory.
-        """
+        """Returns whether `record` has to be merged by `join`, because a plain merge might keep very many members in memory."""
         return long_join.may_be_long(local, record) and self._responder.goes_by_ranges(row_key, local)
 
     def bring(
@@ -152,12 +139,10 @@ class CatchUp:
         peer_waits: bool = False,
         is_string: bool = False,
     ) -> None:
-        """Fetches from the peer the changes of a key that this node lacks, and merges them into this node's record. `then`
-        gets the merged state, or None after a failure.
+        """Fetches the changes of a key that this node lacks, and merges them into its record.
 
-        `peer_waits` says that the peer waits for this node's answer to a request. In that case, `then` gets None early if the
-        changes do not fit into one message, so that the answer is not late. The fetch still goes on. `is_string` says that
-        the peer's value is a string, which always comes in one message.
+        With `peer_waits`, `then` gets None early if the changes do not fit into one message, and the fetch goes on.
+        `is_string` says that the peer's value is a string, which always comes in one message.
         """
         local = self._store.find(slot, row_key)
         if local is None:
@@ -168,22 +153,17 @@ class CatchUp:
             self._share(peer, missing, partial(self._catch_up, peer, is_string), then, peer_waits)
 
     def fetch(self, peer: NodeId, slot: int, row_key: bytes, local: bytes, then: Callback) -> None:
-        """Fetches from the peer the changes that the state `local` lacks, in order to answer a read. `then` gets the merged
-        state, or None after a failure. This node's own record stays as it is.
-        """
+        """Fetches the changes that the state `local` lacks, for a read. This node's own record stays as it is."""
         missing = MissingChanges(slot, row_key, local, is_stored=False)
         self._share(peer, missing, partial(self._catch_up, peer, False), then)
 
     def join(self, slot: int, row_key: bytes, record: bytes, then: Callback) -> None:
-        """Merges a peer's whole record into this node's large collection, in the background and in bounded memory. `then`
-        gets the merged state, or None if that has failed. Calls with the same record share the work.
-        """
+        """Merges a peer's whole record into this node's large collection, in the background and in bounded memory."""
         self._rewrite(record[:CHECKSUM_BYTES], slot, row_key, lambda transfer, _: transfer.join_whole(record), then)
 
     def purge(self, slot: int, row_key: bytes, wall_ms: int, then: Callback) -> None:
-        """Rewrites a large collection without the members that have expired or were deleted by the time `wall_ms`. Also drops
-        a collection that a value of another type has replaced under the same key (purges.py). `then` gets the new state, or
-        None after a failure.
+        """Rewrites a large collection without the members that have ended by `wall_ms`, and without replaced types
+        (purges.py).
         """
         self._rewrite(b"", slot, row_key, lambda transfer, _: transfer.purge(wall_ms), then)
 
@@ -192,10 +172,8 @@ class CatchUp:
         self._share(source, missing, partial(self._transfer, run), then)
 
     def _share(self, source: bytes, new: MissingChanges, work: Work, then: Callback, peer_waits: bool = False) -> None:
-        """Starts `work` as a background job for the request `new`, and passes the result to `then`. If a job with the same
-        `source` already does this for the key, `then` waits for that job instead.
-
-        `source` is the id of the peer. For work without a peer, it is any bytes that identify the work.
+        """Starts `work` as a job, or lets `then` wait for the job that already does it for this key. `source` is the peer's
+        id, or other bytes that identify the work.
         """
         name = source, new.row_key, new.is_stored
         missing = self._under_way.setdefault(name, new)
@@ -215,12 +193,7 @@ class CatchUp:
     # -- the work of a job
 
     def _catch_up(self, peer: NodeId, is_string: bool, job: Job, missing: MissingChanges) -> bytes | None:
-        """Gets the missing changes from the peer, and returns the merged state, or None after a failure.
-
-        The method takes the first of three ways that works. It asks for a delta in one message. Next, it fetches all versions
-        that this node has not seen, in several messages. Last, it copies the peer's collection by comparing the hashes of
-        ranges of members.
-        """
+        """Returns the merged state, or None after a failure. It tries a delta, then a supplement, and last a mirror."""
         local = missing.local
         fetcher = Fetcher(job, peer, missing.slot, missing.row_key)
         if is_string or isinstance(local, rows.IndexedCollection) or is_paged(local):
@@ -240,11 +213,8 @@ class CatchUp:
         return self._transfer(partial(self._mirror, fetcher, missing), job, missing)
 
     def _mirror(self, fetcher: Fetcher, missing: MissingChanges, transfer: Transfer, earlier: bytes) -> Transferred:
-        """Builds a local copy of the peer's collection. Returns that copy, and the result of merging it with this node's
-        state.
-
-        The copy starts from whichever state at this node is most like the peer's, so that few members have to be sent. One
-        candidate is `earlier`, the result of the previous transfer of the key, which is b"" if there was none.
+        """Mirrors the peer's collection, and joins it with this node's. It starts from the local state that is most like the
+        peer's, which may be `earlier`, the result of the key's last transfer.
         """
         like = (self._store.find(missing.slot, missing.row_key) if missing.is_stored else earlier) or missing.local
         like = self.staged.next_body(missing.row_key, like) or like
@@ -268,8 +238,8 @@ class CatchUp:
         return self._keep(missing, b"", joined) if missing.is_stored else joined
 
     def _merge(self, job: Job, missing: MissingChanges, record: bytes) -> bytes | None:
-        """Merges `record`, which the peer has sent, with this node's state `missing.local`. Stores the result if
-        `missing.is_stored`. Returns the merged state, or None if `record` is damaged or the result cannot be stored.
+        """Merges the peer's `record` with `missing.local`. Returns None if the record is damaged, or the result cannot be
+        stored.
         """
         local = missing.local
         if not record:
@@ -288,11 +258,8 @@ class CatchUp:
         return self._keep(missing, record, state) if missing.is_stored else state
 
     def _keep(self, missing: MissingChanges, record: bytes, state: bytes) -> bytes | None:
-        """Merges `state` into this node's present record, which may have changed since the peer was asked, and logs the
-        changes.
-
-        Returns the stored record, or None if it cannot be stored, or this node no longer keeps the key. `record` is what the
-        peer has sent. It is empty if a transfer has just made `state` from the present record.
+        """Merges `state` into this node's present record, which may have changed meanwhile. Returns the stored record, or
+        None. `record` is what the peer has sent, or b"" if a transfer has just made `state` from the present record.
         """
         slot = missing.slot
         row_key = missing.row_key
@@ -311,9 +278,7 @@ class CatchUp:
         return self._shared.incoming.store(slot, row_key, local, state, merge, put)
 
     def _log_as_sent(self, sent: bytes, slot: int, row_key: bytes, local: bytes, merged: bytes) -> None:
-        """Stores the state `merged` in place of this node's state `local`. The commit log gets only `sent`, the record that
-        the peer has sent. A replay of the log merges that record with `local` again. Does nothing if `merged` equals `local`.
-        """
+        """Stores `merged`, but logs only the record that the peer has `sent`. A replay merges that with `local` again."""
         if merged != local:
             base = local[:CHECKSUM_BYTES]
             # The longer base tells a replay to merge the record with the state that has this checksum.
@@ -323,8 +288,8 @@ class CatchUp:
 
 
 def _merged_at_once(local: bytes, record: bytes) -> bytes | None:
-    """Returns the merge of two records if that is quick enough for the event loop. Returns None if a worker has to merge
-    them, because the merge reads every member, or waits for the disk (B4).
+    """Returns the merge of two records, or None if it needs a worker, because it reads every member or waits for the disk
+    (B4).
     """
     is_small = max(size_of(local), size_of(record)) <= collection_sync.SENT_WHOLE_MAX
     if not (is_small or deltas.is_delta(record) or isinstance(record, LargeString)):

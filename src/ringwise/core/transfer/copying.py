@@ -69,10 +69,7 @@ class _Attempt(NamedTuple):
 
 
 class Copying:
-    """Builds large collections for commands such as COPY, and sends them in parts to the owners of the target key.
-
-    The owners *stage* such a *large copy*: they keep it aside, invisible, until the command stores it under the key.
-    """
+    """Builds the large collections of commands such as COPY, and has the owners of the target key stage them."""
 
     def __init__(self, shared: SharedState, local: StagedCopies) -> None:
         self._shared = shared
@@ -90,8 +87,8 @@ class Copying:
     def stage(
         self, bucket: Bucket, key: bytes, content: Content, level: Level, then: Callable[[Outcome], None]
     ) -> None:
-        """Builds a large copy of `content`, and stages it at the owners of the key. `then` gets a `Staged` when enough owners
-        have it, or a Failure, or None if too few owners are up to begin.
+        """Builds a copy of `content`, and stages it at the owners of the key. `then` gets a `Staged` once enough of them have
+        it.
         """
         self._start(bucket, key, content, level, None, then)
 
@@ -119,11 +116,10 @@ class Copying:
     def stage_in_step(
         self, command: object, sources: object, bucket: Bucket, key: bytes, content: Content
     ) -> Outcome | Unstaged:
-        """Returns the outcome of staging a copy for a command that runs under a lease, and so cannot wait for the copy. There
-        is such an outcome if an earlier try of the same `command` object has staged the copy from equal `sources`.
+        """Returns the outcome of a copy for a command that runs under a lease, and so cannot wait.
 
-        Otherwise returns an `Unstaged`. The caller uses that object to stage the copy, and then runs the command again.
-        Returns Busy if the sources have changed during each of `ATTEMPTS_MAX` copies.
+        Unless an earlier try of the same `command` has staged it from equal `sources`, the result is an `Unstaged`, with
+        which the caller stages the copy and tries again. It is Busy if the sources have changed during ATTEMPTS_MAX copies.
         """
         last = self._attempts.get(id(command))
         if last is not None and (last.sources == sources or last.number == ATTEMPTS_MAX):
@@ -150,9 +146,7 @@ class Copying:
             del self._earlier[next(iter(self._earlier))]
 
     def _forget_attempts(self) -> float:
-        """Forgets the outcomes of old attempts to stage a copy, because the owners have dropped those copies by now. Returns
-        the time at which the next outcome expires.
-        """
+        """Forgets the attempts whose copies the owners have dropped by now, and returns when the next one expires."""
         kept_ms = KEPT_TIMEOUTS * self._peers.timeout_ms
         since_ms = self._now.now_ms - kept_ms
         self._attempts = {key: each for key, each in self._attempts.items() if each.ended_ms > since_ms}
@@ -160,11 +154,7 @@ class Copying:
         return min((each.ended_ms + kept_ms for each in self._attempts.values()), default=inf)
 
     def ask_if_lost(self, slot: int, row_key: bytes, stub: bytes, then: Callable[[bool], None]) -> None:
-        """Asks all owners of a key whether they still have a large copy, either staged or in their record of the key. `stub`
-        identifies the copy by its checksum and its version vector.
-
-        Calls `then` with True if every owner answers that it lacks the copy, and otherwise with False.
-        """
+        """Tells `then` whether every owner answers that it lacks the copy which `stub` names, both staged and in its record."""
         topology = self._topology
         owners = [each for each in topology.sets[topology.owner_set[slot]].writers if each not in topology.former]
         question = FindStaged(self._peers.next_id(), topology.epoch, slot, row_key, stub)
@@ -172,9 +162,7 @@ class Copying:
 
 
 class _Owners:
-    """Sends the messages that copy a large collection to the owners of the target key, which may include this node. A slow
-    answer to these messages does not make this node suspect the owner (R6).
-    """
+    """Sends the messages of a copy to its owners, which may include this node. A slow answer makes no owner suspect (R6)."""
 
     def __init__(self, shared: SharedState, local: StagedCopies) -> None:
         self._shared = shared
@@ -189,8 +177,8 @@ class _Owners:
         timeouts: float,
         then: Callable[[Answers], None],
     ) -> None:
-        """Sends a message to these owners, and calls `then` with the answer of each: 0, or a code of refusal. An owner that
-        is down, or silent for `timeouts` request timeouts, counts as NOT_READY.
+        """Calls `then` with the answers of these owners. One that is down, or silent for `timeouts` request timeouts, is
+        NOT_READY.
         """
         end_ms = self._now.now_ms + timeouts * self._peers.timeout_ms
         self._shared.jobs.start(lambda job: then(self._answers(job, owners, message, end_ms)), holds_records=never)
@@ -217,9 +205,7 @@ class _Owners:
 
 
 class _Copy:
-    """Builds one copy of a large collection on the fiber of a job, and sends it in *chunks*, each of which has some of the
-    members. The owners of the target key *stage* the copy: they keep it aside until the command stores it under that key.
-    """
+    """Builds one copy on the fiber of a job, and sends it to the owners chunk by chunk."""
 
     def __init__(
         self, shared: SharedState, job: Job, owners: _Owners, bucket: Bucket, key: bytes, level: Level
@@ -238,9 +224,6 @@ class _Copy:
         self._bytes_max = shared.config.collection_limit(in_pages=True)
 
     def build(self, content: Content) -> Outcome:
-        """Builds the whole copy from `content`, and sends it to the owners chunk by chunk. Returns a `Staged` or a Failure,
-        or None if too few owners are up.
-        """
         actor = self._dots.single_use_actor()
         stamp = self._clock.issue()
         chunks = build(content, actor, stamp, self._bytes_max)
@@ -302,11 +285,7 @@ class _Copy:
         return chunk
 
     def _build_chunk[P: (CollectionChunk, Amendment)](self, chunks: _Chunks[P]) -> P | Failure:
-        """Has a worker take the next chunk from the generator `chunks`. Returns the chunk, or a Failure.
-
-        If the generator has to sort more members than fit into memory, it first yields sorted portions of them. This method
-        writes those portions to the disk.
-        """
+        """Has a worker make the next chunk. A sort that exceeds the memory first yields its runs, which go to the disk."""
         try:
             built = self._compute(chunks, None)
             while isinstance(built, Tree):
@@ -324,9 +303,7 @@ class _Copy:
         return built
 
     def _spill(self, run: Tree) -> Tree:
-        """Writes `run`, a B-tree with one sorted portion of the collection's members, to the disk. Returns an equal tree that
-        refers to the written pages. Raises WritesStopped if the pages cannot be written.
-        """
+        """Writes a sorted run to the disk, and returns an equal tree that refers to the written pages. Raises WritesStopped."""
         try:
             trees: list[Tree] = self._job.wait(partial(self._store.stage, self._slot, self._row_key, [run]))
         except Exception as error:

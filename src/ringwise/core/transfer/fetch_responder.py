@@ -37,12 +37,10 @@ class _Supplement:
 
 
 class FetchResponder:
-    """Answers the peers that fetch the changes that they lack of a large collection. A peer fetches an answer in *pages* of
-    PAGE_BYTES, and this node keeps the answer meanwhile.
+    """Keeps the answers that peers fetch, in pages of PAGE_BYTES.
 
-    The usual answer is a *supplement*, which has all versions that the peer has not seen. For a very large collection, the
-    nodes *compare ranges* instead: the peer asks a series of questions about the hashes of ranges of members. All these
-    questions refer to one *compared state*, the record that this node had at the first question.
+    A *supplement* has all versions that the peer has not seen. For a very large collection, the peer asks about the hashes of
+    ranges instead. These questions all refer to one *compared state*, the record that this node had at the first of them.
     """
 
     def __init__(self, shared: SharedState) -> None:
@@ -59,9 +57,7 @@ class FetchResponder:
         self._timer = shared.timers.add(self._drop_old)
 
     def goes_by_ranges(self, row_key: bytes, record: bytes) -> bool:
-        """Returns whether this record is so large that the nodes compare ranges, rather than send a supplement. One such
-        record at either node is enough. The result is always False in a bucket that stores each collection as a single value.
-        """
+        """Returns whether this record is so large that the nodes compare ranges. One such record at either node is enough."""
         return may_have_pages(row_key) and reconciliation.is_worth_ranges(record)
 
     def serve(self, link: Link, message: Fetch) -> None:
@@ -108,18 +104,14 @@ class FetchResponder:
             self._reply(link, message, b"", refusals.OVERLOADED)
 
     def _named_in(self, message: Fetch) -> bytes:
-        """Returns the compared state to which the question in `message` refers. Returns b"" if the question is not about
-        ranges, or if this node has dropped that state.
-        """
+        """Returns the compared state to which a question refers, or b"" if it is not about ranges, or that state is gone."""
         if (about := reconciliation.ranges_in(message.asked)) is None:
             return b""
         key = message.row_key, about.state
         return self._compared[key][0] if key in self._compared else b""
 
     def _job_for(self, message: Fetch, local: bytes) -> Callable[[], bytes]:
-        """Returns the function with which a worker makes the answer to a question: a supplement, or an answer about ranges.
-        For ranges, it also keeps the compared state for the peer's next questions.
-        """
+        """Returns the function with which a worker makes the answer. For ranges, it also keeps the compared state."""
         about = reconciliation.ranges_in(message.asked)
         if about is None and not self.goes_by_ranges(message.row_key, local):
             assert isinstance(local, rows.IndexedCollection)
@@ -134,9 +126,7 @@ class FetchResponder:
         return partial(reconciliation.answer, state, about)
 
     def _make_room(self) -> bool:
-        """Returns whether this node can keep one more answer. If necessary, it makes room by dropping the least recently used
-        of the answers that it has sent completely.
-        """
+        """Returns whether one more answer can be kept. If necessary, it drops the oldest of those that were sent completely."""
         if len(self._in_progress) + len(self._supplements) < SUPPLEMENTS_MAX:
             return True
         sent = [(each.used_ms, key) for key, each in self._supplements.items() if each.is_sent]
@@ -158,9 +148,7 @@ class FetchResponder:
         self._peers.post(link, encode(FetchReply(message.id, len(record), page, refusal)))
 
     def _drop_old(self) -> float:
-        """Drops the answers and the compared states that no peer has asked for lately. Returns the time at which the next one
-        expires.
-        """
+        """Drops the answers and states that nobody has asked for lately, and returns when the next one expires."""
         now_ms = self._now.now_ms
         for key in [key for key, each in self._supplements.items() if each.used_ms + SUPPLEMENT_MS < now_ms]:
             del self._supplements[key]

@@ -28,11 +28,8 @@ class Fetcher:
         self._row_key = row_key
 
     def read(self, digest: bytes) -> bytes | None:
-        """Asks the peer for the changes of the key that this node lacks, and returns them. `digest` tells the peer which
-        versions this node has. Returns None if this node lacks nothing.
-
-        If the changes do not fit into one message, the result is a placeholder with only the checksum and the version vector
-        of the peer's record.
+        """Returns the changes that this node lacks, or None if there are none. `digest` tells the peer what this node has. If
+        the changes do not fit into one message, the result is a stub.
         """
         reply = self._ask(Read(*self._head(), False, [self._slot], [self._row_key], [digest]), ReadReply)
         if reply is None or reply.refused:
@@ -40,12 +37,11 @@ class Fetcher:
         return reply.differing[0][1] if reply.differing else None
 
     def fetch(self, question: bytes, *, waits_for_room: bool = False, survives_loss: bool = False) -> bytes:
-        """Fetches the peer's answer to a question in several messages, verifies the answer's checksum, and returns the
+        """Returns the peer's verified answer, which may take several messages. It asks again while the peer is making the
         answer.
 
-        The method asks again while the peer is still making the answer. With `waits_for_room`, it also asks again if the peer
-        is overloaded, or has an older topology than this node. With `survives_loss`, it asks again if a message does not
-        come.
+        With `waits_for_room`, it also asks again if the peer is overloaded or behind, and with `survives_loss` if a message
+        is lost.
         """
         passing = [refusals.NOT_READY, *([refusals.OVERLOADED, refusals.BEHIND] if waits_for_room else [])]
         for tries in range(TRIES_MAX):

@@ -33,9 +33,7 @@ class _Purge:
 
 
 class Purges:
-    """Runs this node's purges, which rewrite a large collection without its expired or replaced members. If one fails, the
-    store or the collector of tombstones asks again.
-    """
+    """Runs this node's purges. If one fails, the store or the collector asks again."""
 
     def __init__(self, shared: SharedState, catch_up: CatchUp) -> None:
         self._peers = shared.peers
@@ -50,9 +48,7 @@ class Purges:
             self._begin(slot, row_key)
 
     def drop_replaced_types(self, slot: int, row_key: bytes) -> None:
-        """Begins a purge of this key, which drops a large collection that a value of another type has replaced. Does nothing
-        while an owner of the key is down.
-        """
+        """Begins a purge of this key, unless one of its owners is down."""
         if all(owner == self._peers.me or self._peers.is_up(owner) for owner in self._writers(slot)):
             self._begin(slot, row_key)
 

@@ -54,7 +54,7 @@ _decode_batch = msgpack.Decoder(RowBatch).decode
 
 
 class CheckedBatch(NamedTuple):
-    """Has a batch whose records a node could have written."""
+    """A batch whose records a node could have written."""
 
     rows: RowBatch
     slots: set[int]
@@ -65,7 +65,7 @@ class CheckedBatch(NamedTuple):
 
 @dataclass
 class _Stream:
-    """Has what this node has received of one task, a part of the backup."""
+    """What this node has received of one task."""
 
     ingestion: Ingestion
     offset: int = 0  # So many bytes have come.
@@ -74,12 +74,7 @@ class _Stream:
 
 
 class RestoreReceiver:
-    """Stores the rows that the command `ringwise restore` sends to this node.
-
-    The command divides the backup into *tasks*. The batches of one task for this node form a *stream*. A *note* records that
-    all rows of a task are on this node's disk, so that a repeated restore can skip the task. The methods that get a `Job`
-    wait on its fiber, and raise a Failure for the command.
-    """
+    """Stores the rows that `ringwise restore` sends. The methods that get a `Job` wait on it, and may raise a Failure."""
 
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
@@ -102,9 +97,7 @@ class RestoreReceiver:
         return self._topology.document.restoring if self._topology.document is not None else ""
 
     def update_condition(self) -> None:
-        """Shows in the node's status whether a restore is under way. If no restore is under way, the method also drops the
-        streams and the notes.
-        """
+        """Shows in the node's status whether a restore is under way. If none is, it drops the streams and the notes."""
         if self.backup:
             self._conditions.set(
                 "restoring",
@@ -122,22 +115,16 @@ class RestoreReceiver:
     def take_piece(
         self, backup: str, stream: bytes, offset: int, size: int, piece: bytes, done: Callable[[Failure | None], None]
     ) -> None:
-        """Appends `piece` to a stream, at `offset`. The piece belongs to a batch of `size` bytes, which is
-        stored once it is complete.
+        """Appends a piece of a batch of `size` bytes to a stream, at the byte offset `position`, and stores a complete batch.
 
-        Calls `done` with a Failure, or with None. After `Overloaded`, the command may send the piece again. Any other failure
-        ends the stream.
+        After `Overloaded`, the command may send the piece again. Any other failure ends the stream.
         """
         self.run(partial(self._take_piece, backup, stream, offset, size, piece), done)
 
     def end_task(
         self, backup: str, stream: bytes, offset: int, note: TaskNote, done: Callable[[Failure | None], None]
     ) -> None:
-        """Ends a task: flushes all rows of its stream to the disk, then saves `note`, and calls `done` with a Failure or
-        None.
-
-        `offset` is the number of bytes that the stream must have had.
-        """
+        """Flushes all rows of a stream, which must have had `position` bytes, and then saves the task's note."""
         self.run(partial(self._end_task, backup, stream, offset, note), done)
 
     def forget_tasks(self, backup: str, done: Callable[[Failure | None], None]) -> None:
@@ -177,10 +164,8 @@ class RestoreReceiver:
         self.wait_for_disk(job, partial(self.notes.add, note))
 
     def _take_stream(self, name: bytes, offset: int) -> _Stream:
-        """Removes the stream `name` from the open streams and returns it, so that no other request uses it meanwhile. A
-        `offset` of 0 begins a new stream.
-
-        Raises Refused if the stream has not received exactly `offset` bytes, and Overloaded if there are too many streams.
+        """Takes a stream out of the open ones, so that no other request uses it meanwhile. A `position` of 0 begins a new
+        one. Raises Refused for a wrong position, and Overloaded if there are too many streams.
         """
         stream = self._streams.pop(name, None)
         if not offset:
@@ -196,9 +181,7 @@ class RestoreReceiver:
     # -- storing
 
     def store_batch(self, job: Job, backup: str, ingestion: Ingestion, batch: CheckedBatch) -> None:
-        """Loads a checked batch into the store in bulk. Rows that the store cannot take in bulk are written one by one, in
-        place of their keys' present records.
-        """
+        """Ingests a checked batch. Rows that the store does not take in bulk replace their keys' records one by one."""
         ingested = None
         try:
             while ingested is None:
@@ -221,18 +204,15 @@ class RestoreReceiver:
         self._store_collections(job, backup, ingestion)
 
     def _store_collections(self, job: Job, backup: str, ingestion: Ingestion) -> None:
-        """Stores the records of the large collections that `ingestion`, a bulk load, has completed. A collection is complete
-        once the B-tree pages with its members are on the disk.
-        """
+        """Stores the large collections whose pages are on the disk by now."""
         while staged := ingestion.take_collections(COLLECTIONS_AT_ONCE):
             for row_key, state in staged.items():
                 self.replace(backup, row_key, state)
             self._let_others_work(job)
 
     def replace(self, backup: str, row_key: bytes, state: bytes, logged: bytes = b"") -> None:
-        """Stores `state` in place of the key's present record, and waits if that record first has to be loaded.
-
-        If `logged` is given, the log gets these bytes as the record, instead of an encoding of `state`.
+        """Stores `state` in place of the key's record, which it may have to load. The log gets `logged` instead, if that is
+        given.
         """
         slot = slot_of_row(row_key)
         while (present := self._store.find(slot, row_key)) is None:
@@ -252,19 +232,14 @@ class RestoreReceiver:
             raise Refused(self._store.failure)
 
     def check_room(self, backup: str) -> None:
-        """Raises Refused unless this backup is being restored and the store can write, and Overloaded if a flush has to come
-        before the next batch.
-        """
+        """Does `check_backup`, and raises Overloaded if a flush has to come before the next batch."""
         self.check_backup(backup)
         if self._store.overloaded or self._store.ingested_share >= 1:
             raise Overloaded("restore", 1)
 
     def admit(self, backup: str, slots: Iterable[int], prefixes: Iterable[bytes], stamp: int) -> None:
-        """Checks that this node may store a batch, and advances the node's clock to `stamp`, the greatest timestamp in the
-        batch. `slots` and `prefixes` name the slots and the buckets of the batch's keys.
-
-        Raises Refused if this backup is not being restored, or if the store cannot write. Also raises Refused if this node
-        does not own one of the slots, if one of the buckets does not exist, or if no clock can have made `stamp`.
+        """Raises Refused unless this node may store a batch with these slots, buckets and greatest stamp. Advances its clock
+        to that.
         """
         self.check_backup(backup)
         topology = self._topology
@@ -291,16 +266,12 @@ class RestoreReceiver:
         self._shared.jobs.start(work_and_answer)
 
     def checked_by_worker[T](self, job: Job, check: Callable[[], T]) -> T:
-        """Has a worker thread run `check`, which validates bytes from a client, and returns the result. Raises Refused if
-        `check` raises any error.
-        """
+        """Returns the result of `check`, which a worker runs on bytes from a client. Raises Refused after any error."""
         result: T = self._wait(job, partial(self._store.compute, check), "the batch is malformed")
         return result
 
     def wait_for_disk(self, job: Job, request: Callable[[Callable[..., None]], object]) -> Any:
-        """Calls `request`, which starts a write to the disk and takes a callback. Waits for the callback, and returns the
-        value that the callback gets. Raises Refused after any error.
-        """
+        """Starts a write to the disk, and returns what its callback gets. Raises Refused after any error."""
         return self._wait(job, request, "this node cannot write to its disk")
 
     def _wait(self, job: Job, request: Callable[[Callable[..., None]], object], failure: str) -> Any:
@@ -317,9 +288,7 @@ class RestoreReceiver:
 
 
 def encode_batch(batch: RowBatch) -> bytes:
-    """Returns the bytes in which `ringwise restore` sends a batch of rows. The bytes begin with a checksum, because a batch
-    may have B-tree pages of large collections, and such pages have no checksum of their own.
-    """
+    """Returns the bytes in which `ringwise restore` sends a batch. They begin with a checksum, because pages have none."""
     return with_checksum(msgpack.encode(batch))
 
 
@@ -332,11 +301,8 @@ def check_encoded_batch(data: bytes | bytearray) -> CheckedBatch:
 
 
 def check_batch(batch: RowBatch) -> CheckedBatch:
-    """Checks a batch of rows that a client sends to restore a backup, and returns it as a `CheckedBatch`. Raises
-    RecordDamaged or msgspec.DecodeError if the batch is invalid.
-
-    The function checks the slot of each key, the content of each record, and the structure of each B-tree page of a large
-    collection. It does not decode the members in those pages. Batches from other nodes are trusted without these checks.
+    """Checks the slot of each key, each record, and the structure of each page, but not the members in the pages. Raises
+    RecordDamaged or msgspec.DecodeError. Batches from other nodes are trusted without these checks.
     """
     keys = batch.keys + [each.key for each in batch.pages]
     row_keys = row_keys_in(keys)
@@ -354,12 +320,7 @@ def check_batch(batch: RowBatch) -> CheckedBatch:
 
 
 def _check_row(row_key: bytes, record: bytes, states: dict[bytes, bytes]) -> int:
-    """Checks a restored record, and returns the greatest timestamp in it. Raises RecordDamaged if the record is invalid. The
-    record of a large collection may have only metadata, since the members come separately.
-
-    If the memtable needs the record as a decoded collection rather than as bytes, the function adds that collection to
-    `states`, under `row_key`.
-    """
+    """Checks a record or a head, and returns its greatest stamp. If the memtable needs it decoded, that goes into `states`."""
     if not is_head(record):
         stamp = check_record(record)
         if (state := indexed_if_large(record)) is not record:

@@ -51,22 +51,17 @@ class _Copy:
 
 
 class StagedCopies:
-    """Receives copies of large collections, such as those of COPY, whose target key this node owns. A copy comes in *chunks*,
-    each of which has some of the members.
+    """Receives the large copies whose target keys this node owns.
 
-    This node *stages* each finished copy, the *body*: it keeps the body aside until the command *places* it under its key, or
-    gives it up. To place a copy, the command sends only a *stub*, which has the checksum and the version vector of the
-    resulting record.
+    A finished copy, the *body*, is *staged*: it stays aside until a command *places* it under its key by a stub, or gives it
+    up.
     """
 
     def __init__(
         self, shared: SharedState, is_pending: Callable[[int], bool], is_proposed: Callable[[bytes], bool]
     ) -> None:
-        """Begins without any copy. The two functions tell whether a command may still place a copy.
-
-        `is_pending` gets a slot. It tells whether this node has accepted a Paxos proposal there and does not know the outcome
-        yet (R12). `is_proposed` gets a row key. It tells whether this node has itself proposed a change of that key, and may
-        still store the change.
+        """The two functions tell whether a command may still place a copy: `is_pending`, whether this node has accepted an
+        undecided proposal in a slot (R12), and `is_proposed`, whether it may still store its own proposal for a row key.
         """
         self._peers = shared.peers
         self._topology = shared.topology
@@ -86,11 +81,8 @@ class StagedCopies:
         self.answer(message, lambda refused: self._peers.post(link, encode(StagedReply(message.id, refused))))
 
     def answer(self, message: NextChunk | FindStaged, reply: Reply) -> None:
-        """Adds the chunk in `message` to its copy. For a `FindStaged` message, checks whether this node has the copy instead.
-        Calls `reply` with 0 after a success, and otherwise with a code of refusal.
-
-        There is no reply if the sender has a newer topology than this node, or if the same chunk is still being added. The
-        sender repeats a message that gets no reply.
+        """Adds a chunk to its copy, or looks for the copy of a `FindStaged`. There is no reply if the sender has a newer
+        topology, or the same chunk is still being added. The sender then repeats its message.
         """
         if message.epoch > self._topology.epoch:
             return
@@ -177,10 +169,8 @@ class StagedCopies:
         return list(filter(None, own))
 
     def next_body(self, row_key: bytes, record: bytes) -> IndexedCollection | None:
-        """Returns a complete staged copy for this key that has versions which `record` has not seen, or None.
-
-        The caller uses the copy as the starting point for catching up with a peer. If the peer's record differs much from
-        `record`, the peer has probably just placed that copy.
+        """Returns a body for this key with versions that `record` has not seen, or None. A peer whose record differs much has
+        probably just placed it, so it is a good start for catching up.
         """
         state = state_of(record)
         return next(
@@ -188,15 +178,13 @@ class StagedCopies:
         )
 
     def resolve(self, row_key: bytes, stub: bytes) -> IndexedCollection | None:
-        """Returns the record that results from placing the copy that `stub` identifies. The record is built from this node's
-        staged body. Returns None if this node lacks that body.
-        """
+        """Returns the record that results from placing the copy which `stub` names, or None if this node lacks that body."""
         states = (placed(body, *collection_sync.placement_in(stub)) for body in self._bodies(row_key))
         return next((each for each in states if each[CHECKSUM] == stub[CHECKSUM]), None)
 
     def has_result(self, row_key: bytes, stub: bytes) -> bool:
-        """Returns whether this node's record of the key already includes the placed copy that `stub` identifies. A record
-        that is not in memory counts as empty. The check works for both ordinary and linearizable keys.
+        """Returns whether this node's record already includes the copy which `stub` names. One that is not in memory counts
+        as empty.
         """
         return collection_sync.has_all(state_of(self._store.find(slot_of_row(row_key), row_key) or b""), stub)
 

@@ -22,8 +22,6 @@ Saved = Callable[[BaseException | None], None]
 
 
 class TaskNote(Struct, array_like=True, frozen=True):
-    """Says that a node's disk has all its rows of one task, a part of the backup that is being restored."""
-
     task: Annotated[bytes, Meta(max_length=16)]
     records: Annotated[int, Meta(ge=0)]  # The task has so many, for all owners together.
     root: Annotated[int, Meta(ge=0)]  # The task adds this to the Merkle root of this node.
@@ -34,9 +32,7 @@ _decode_list = msgpack.Decoder(list[TaskNote]).decode
 
 
 def decode_notes(data: bytes) -> dict[bytes, TaskNote]:
-    """Decodes what `TaskNotes.encode` has written, and returns the notes of a restore's finished tasks, by task. Raises
-    RecordDamaged if the bytes are damaged.
-    """
+    """Decodes what `TaskNotes.encode` has written, by task. Raises RecordDamaged."""
     if with_checksum(data[CHECKSUM_BYTES:]) != data:
         raise RecordDamaged("the notes of a restore fail their checksum")
     try:
@@ -46,14 +42,10 @@ def decode_notes(data: bytes) -> dict[bytes, TaskNote]:
 
 
 class TaskNotes:
-    """Remembers in a file which tasks of a restore, the parts of the backup, this node has finished. It has one *note* for
-    each.
-    """
+    """The notes of this node, in memory and in a file."""
 
     def __init__(self, compute: Callable[..., None]) -> None:
-        """Begins without notes. `compute` runs a function in a worker thread, and then calls a callback with the function's
-        exception, or with None.
-        """
+        """`compute` runs a function in a worker, and then calls a callback with its exception, or with None."""
         self._compute = compute
         self._by_task: dict[bytes, TaskNote] = {}
         self._save: Callable[[bytes], None] = lambda _: None
@@ -61,10 +53,8 @@ class TaskNotes:
         self._is_saving = False
 
     def start(self, saved: bytes | None, save: Callable[[bytes], None], warn: Callable[..., None]) -> None:
-        """Loads the notes from `saved`, which is the content of the file, or None if there is no file. A damaged file counts
-        as having no notes, and `warn` is then called with the error as `reason`.
-
-        Later changes of the notes go to `save`, which replaces the file's content or raises OSError.
+        """Loads the notes from `saved`, the content of the file. A damaged file counts as empty, and `warn` gets the
+        `reason`. Later changes go to `save`, which replaces the content or raises OSError.
         """
         self._save = save
         try:
@@ -89,9 +79,7 @@ class TaskNotes:
         self._save_soon(then)
 
     def discard(self) -> None:
-        """Drops all notes, because the restore is over. Ignores a failure to empty the file, since a cluster is restored only
-        once, and leftover notes are never used.
-        """
+        """Drops all notes after the restore. It ignores a failure to empty the file, because leftover notes are never used."""
         if self._by_task:
             self.clear(lambda _: None)
 

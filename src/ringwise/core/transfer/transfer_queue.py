@@ -29,10 +29,6 @@ class Permit:
 
 
 class TransferQueue:
-    """Lets only a few transfers run at a time, and queues the others. A *transfer* builds a new record of one large
-    collection in the background, usually from another owner's copy.
-    """
-
     def __init__(self, shared: SharedState) -> None:
         self._now = shared.now
         self._timers = shared.timers
@@ -42,11 +38,8 @@ class TransferQueue:
 
     @contextmanager
     def permit(self, job: Job, row_key: bytes, *, is_stored: bool) -> Iterator[Permit]:
-        """Waits until the job may run a transfer of this key, and yields a `Permit` for the duration of the `with` block.
-        `is_stored` says that the result will become this node's record, rather than only answer a read.
-
-        The job puts the record that it has built into the permit's `result`. After the block, the waiting transfers of the
-        same key get that record as their `earlier_result`.
+        """Waits until the job may run a transfer of this key. The job puts what it has built into the permit's `result`,
+        which the waiting transfers of the key then get as their `earlier_result`.
         """
         permit = Permit(job, row_key, is_stored, self._now.now_ms)
         self._waiting.append(permit)

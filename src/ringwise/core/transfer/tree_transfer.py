@@ -43,13 +43,12 @@ class Transferred(NamedTuple):
 
 
 class Transfer:
-    """Builds the new *state*, the content of the record, of one large collection in bounded memory, on the fiber of a job.
-    The caller stores the result. The collection is kept in B-trees, whose changed pages go to the disk when they take too
-    much memory. The methods raise a Failure or PageUnreadable if a disk fails.
+    """Builds the new state of one large collection on the fiber of a job. The methods raise a Failure or PageUnreadable if a
+    disk fails.
     """
 
     def __init__(self, shared: SharedState, job: Job, slot: int, row_key: bytes, bytes_max: Callable[[], int]) -> None:
-        """Sets up the transfer of one key. The function `bytes_max` returns how much memory the transfer may use at present."""
+        """`bytes_max` returns how much memory the transfer may use at present."""
         self._store = shared.store
         self._dots = shared.dots
         self._loader = shared.loader
@@ -60,12 +59,11 @@ class Transfer:
         self.has_staged = False
 
     def join_mirror(self, ask: Callable[[bytes], bytes], state: bytes, given: bytes | None) -> Transferred:
-        """Builds a *mirror*, a local copy of a peer's collection, and merges it with the state `given`. Returns the mirror
-        and the merged state. If `given` is None, this node's latest record takes its place.
+        """Builds a *mirror*, a local copy of the peer's collection, and joins it with `given`, or else with this node's
+        latest record.
 
-        The mirror starts from `state`, and only the ranges of members that differ at the peer are fetched. `ask` sends the
-        peer a question, and returns the answer. No mirror is built if the peer has nothing new, or if it sends its whole
-        record (see `Transferred`).
+        The mirror starts from `state`, and `ask` fetches only the ranges that differ. None is built if the peer has nothing
+        new, or sends its whole record.
         """
         for _ in range(MIRRORS_MAX):
             ranges = Reconciliation(state)
@@ -82,15 +80,12 @@ class Transfer:
         return self._join(state, local, given)
 
     def join_whole(self, record: bytes) -> Transferred:
-        """Merges a peer's whole `record` with this node's present record. Returns both the peer's state and the merged state."""
+        """Joins a peer's whole record with this node's present one."""
         state = self._compute(partial(indexed_if_large, record))
         return self._join(state, self._local(None), None)
 
     def purge(self, wall_ms: int) -> Transferred:
-        """Builds a new state of this node's record without the members that have expired or were deleted by the time
-        `wall_ms`. The new state also lacks a collection that a value of another type has replaced. Returns that state as
-        `Transferred.joined`.
-        """
+        """Builds this node's record anew, without replaced types and without the members that have ended by `wall_ms`."""
         state = local = self._local(None)
         if type(local) is IndexedCollection:
             state = self._after(chunks_of_purge(local, self._dots.single_use_actor(), wall_ms), local, local)
@@ -110,11 +105,8 @@ class Transfer:
         raise RecordDamaged("it changes faster than it can be joined")
 
     def _after(self, chunks: Iterator[CollectionChunk], state: bytes, local: bytes) -> bytes:
-        """Applies all `chunks` to `state`, each in a worker thread, and returns the result. A chunk is a function that makes
-        one part of a long change, and returns the next state.
-
-        After each chunk, the changed pages are written to the disk if they take too much memory. That is skipped while the
-        state is still `local`, this node's unchanged record.
+        """Applies each chunk to `state` in a worker, and stages the changed pages when they take too much memory. That is
+        skipped while the state is still `local`, this node's unchanged record.
         """
         while (following := self._compute(partial(_next_chunk, chunks, state))) is not None:
             state = following if following is local else self._within(following, self._bytes_max())
@@ -133,9 +125,7 @@ class Transfer:
         return with_collection(record, with_trees(state, self._trees_within(state.trees, bytes_max)))
 
     def _trees_within(self, trees: Sequence[Tree], bytes_max: int) -> list[Tree]:
-        """Returns the trees as they are if their pages take at most `bytes_max` of memory. Otherwise writes the pages to the
-        disk, and returns equal trees that refer to the written pages. Raises RecordDamaged if the write fails.
-        """
+        """Returns equal trees, whose pages are staged if they take more than `bytes_max`. Raises RecordDamaged if that fails."""
         if sum(tree.memory_bytes - tree.root.memory_bytes for tree in trees) <= bytes_max:
             return list(trees)
         self.has_staged = True
