@@ -62,10 +62,7 @@ class OsDisk:
     """The files of one directory, which is locked against other processes."""
 
     def __init__(self, path: str | os.PathLike[str], *, read_only: bool = False) -> None:
-        """Opens and locks the directory. Raises DirectoryInUse or DirectoryUnusable if that fails.
-
-        With `read_only`, the caller promises only to read, and the constructor creates and removes no file.
-        """
+        """Opens and locks the directory. Raises DirectoryInUse or DirectoryUnusable. With `read_only`, it changes no file."""
         self.path = Path(path)
         lock = self.path / LOCK
         flags = os.O_RDWR | os.O_CREAT
@@ -136,10 +133,7 @@ class OsDisk:
             file.sync()
 
     def fingerprint(self, name: str) -> bytes:
-        """Returns the file's inode number and time of change (ctime), as text.
-
-        No tool can set the ctime, so every copy of the file has a different fingerprint, even after `cp -a`.
-        """
+        """Returns the file's inode and ctime. No tool can set the ctime, so each copy differs, even after `cp -a`."""
         status = (self.path / name).stat()
         return b"%d %d" % (status.st_ino, status.st_ctime_ns)
 

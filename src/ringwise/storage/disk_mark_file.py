@@ -21,18 +21,10 @@ _HEAD_BYTES = 12
 
 
 class DiskMarkFile:
-    """Stores the *lineage* of a node's data directory in two equal files.
-
-    A *disk mark* is a counter value that a node saves and then tells its peers. By it, the peers can recognize a node that
-    restarts from an old copy of its directory (T9). The lineage has the node's own disk marks, and the last disk mark of each
-    peer.
-    """
+    """The stored *lineage*: this node's own disk marks, and the last disk mark of each peer."""
 
     def __init__(self, disk: Disk) -> None:
-        """Reads the lineage from the first intact one of the two files. If neither file exists, the lineage is empty.
-
-        Raises DataLost if a file exists, but no file is intact.
-        """
+        """Reads the first intact file. Without files, the lineage is empty. Raises DataLost if all present files are damaged."""
         self._disk = disk
         present = [name for name in FILES if name in disk.names()]
         found = {name: lineage for name in present if (lineage := _decode(disk.read(name))) is not None}

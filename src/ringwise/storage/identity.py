@@ -67,12 +67,7 @@ class Summary(NamedTuple):
 
 
 def summary_of(directory: Path) -> Summary:
-    """Returns the name of the node that owns the data directory, and whether that node is a present or a former member of a
-    cluster.
-
-    It works even while the node runs. If the directory has no readable identity file, the name is empty, and `is_member` and
-    `is_former` are False.
-    """
+    """Reads the identity file, even while its node runs. Without a readable file, the name is empty and both flags are False."""
     try:
         content = msgspec.json.decode((directory / _FILE).read_bytes(), type=_Content)
     except (OSError, *UNDECODABLE):  # a node that starts there says what is wrong
@@ -81,14 +76,7 @@ def summary_of(directory: Path) -> Summary:
 
 
 class Identity:
-    """The identity of the node that owns a data directory, as the directory's identity file stores it.
-
-    The file also has the node's *incarnation*: a random number that is part of the id of each write. The node draws a new
-    incarnation whenever it may have lost writes, so that no new write gets the id of a lost one. An *offset* is a byte
-    offset in the commit log.
-
-    Call `begin` before the process's first write, and `stopped` after its last sync.
-    """
+    """The identity file of a data directory. Call `begin` before the process's first write, and `stopped` after its last sync."""
 
     def __init__(self, disk: Disk, content: _Content) -> None:
         self._disk = disk
@@ -117,17 +105,12 @@ class Identity:
         return self._content.next_epoch
 
     def check_log(self) -> None:
-        """Raises LogMissing if the node has run before, and the newest files of its commit log are missing.
-
-        Call it before the log is opened, because opening the log creates new files.
-        """
+        """Raises LogMissing if the node has run before, and lacks the newest files of its log. Call it before the log opens."""
         if self._content.incarnation:
             check_segments(self._disk)
 
     def check_log_end(self, log_end: int) -> None:
-        """Raises LogMissing if the commit log, which now ends at `log_end`, is shorter than at the node's last start or clean
-        stop.
-        """
+        """Raises LogMissing if the log, which now ends at `log_end`, is shorter than at the last start or clean stop."""
         content = self._content
         if content.clean is not None and log_end < content.clean:
             raise LogMissing(f"the commit log ends at position {log_end}; at the last stop that was {content.clean}")
@@ -135,11 +118,9 @@ class Identity:
             raise LogMissing(f"the commit log ends at position {log_end}; at the last start that was {content.durable}")
 
     def begin(self, log_end: int, rng_bytes: Callable[[int], bytes]) -> bool:
-        """Records that the node starts with a commit log that ends at `log_end`. Returns whether the node has certainly lost
-        no write.
+        """Records a start with a log that ends at `log_end`. Raises LogMissing if the log has become shorter.
 
-        That is certain only if the node has stopped cleanly with its log at `log_end`, and the directory is not a copy.
-        Otherwise the method draws a new incarnation. Raises LogMissing if the log has become shorter.
+        Returns whether the start is proven complete. If it is not, the node gets a new incarnation.
         """
         content = self._content
         self.check_log_end(log_end)
@@ -153,26 +134,18 @@ class Identity:
         return complete
 
     def forget_log(self) -> None:
-        """Forgets how long the commit log was. The node's next start then accepts a shorter log, and draws a new incarnation
-        (T8).
-        """
+        """Makes the next start accept a shorter log, and draw a new incarnation (T8)."""
         self._content.clean = None
         self._content.durable = 0
         self.save()
 
     def forget_stop(self) -> None:
-        """Makes the node's last stop count as unclean, so that its next start draws a new incarnation.
-
-        Call it if the directory was set back to an earlier state. The node may have made writes after that state, and must
-        not use their ids again.
-        """
+        """Makes the next start draw a new incarnation. Call it if the directory was set back to an earlier state."""
         if _ORIGINAL in self._disk.names():
             self._disk.replace(_ORIGINAL, b"")
 
     def joined(self, cluster: bytes, name: str) -> None:
-        """Stores the id of the node's cluster, and the node's name in that cluster. The directory can never belong to another
-        cluster afterwards.
-        """
+        """Stores the node's cluster and its name there. The directory can never belong to another cluster afterwards."""
         assert self.cluster in (b"", cluster)
         self._content.cluster = cluster.hex()
         self._content.name = name
@@ -184,10 +157,9 @@ class Identity:
         self.save()
 
     def stopped(self, log_end: int, incarnation: bytes, next_epoch: int) -> None:
-        """Records that the node stops cleanly: the commit log is durable up to `log_end`, and no write follows.
+        """Records a clean stop: the log is durable up to `log_end`, and no write follows.
 
-        `incarnation` and the counter `next_epoch` are parts of the ids of the node's writes, and the next start continues with
-        both. The node may have drawn a new incarnation since its start, and the counter belongs to that one (V2).
+        The next start goes on with `incarnation`, which the node may have drawn since its start, and with its `next_epoch` (V2).
         """
         self._content.clean = log_end
         self._content.incarnation = incarnation.hex()
@@ -199,29 +171,19 @@ class Identity:
         self._disk.replace(_FILE, with_checksum(msgspec.json.encode(self._content)))
 
     def _is_original(self) -> bool:
-        """Returns whether the identity file is the very file that the node's last clean stop wrote, and not a copy.
-
-        A directory that was restored from a copy may lack later writes, although its commit log looks complete.
-        """
+        """Returns whether the identity file is the very file that the last clean stop wrote, and not a copy."""
         return _ORIGINAL in self._disk.names() and self._disk.read(_ORIGINAL) == self._disk.fingerprint(_FILE)
 
 
 def with_checksum(fields: bytes) -> bytes:
-    """Returns the encoded JSON object `fields` with a checksum added as the last field.
-
-    The object is the content of a node's identity file. Without the checksum, a flipped bit could turn it into the identity
-    of another node.
-    """
+    """Adds a checksum as the last field of a JSON object. Without it, a flipped bit could give another node's identity."""
     return fields[:-1] + _CHECKSUM % xxh3_64_hexdigest(fields).encode()
 
 
 def open_identity(disk: Disk, name: str, rng_bytes: Callable[[int], bytes]) -> Identity:
-    """Returns the identity of the node that owns the data directory `disk`. An empty directory gets a new identity, which is
-    saved.
+    """Does the same as `read_identity`, but gives an empty directory a new identity.
 
-    `name` is the name that the node is expected to have; "" accepts any name. Raises ForeignDirectory if the node has a
-    different name, or if the directory belongs to another program. Raises DataLost if the identity file is damaged or
-    missing. Raises UnknownFormat if the file has the format of another release.
+    If the identity file is missing, it raises DataLost beside a commit log, and ForeignDirectory beside any other file.
     """
     names = disk.names()
     if _FILE not in names:
@@ -238,11 +200,10 @@ def open_identity(disk: Disk, name: str, rng_bytes: Callable[[int], bytes]) -> I
 
 
 def read_identity(disk: Disk, name: str = "") -> Identity:
-    """Returns the stored identity of the node that owns the data directory `disk`, and writes nothing.
+    """Returns the stored identity, and writes nothing. `name` is the expected name of the node, and "" accepts any.
 
-    `name` is the name that the node is expected to have; "" accepts any name. Raises ForeignDirectory if the node has a
-    different name, or if the identity file is from another program. Raises OSError if the file is missing, DataLost if it is
-    damaged, and UnknownFormat if it has the format of another release.
+    Raises ForeignDirectory if the file is from another node or program, OSError if it is missing, DataLost if it is damaged, and
+    UnknownFormat.
     """
     data = disk.read(_FILE)
     try:

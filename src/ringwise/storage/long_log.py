@@ -30,13 +30,9 @@ from ringwise.storage.store import UNFLUSHED_ROOM_SHARE, Store
 
 
 def shorten_log(disk: OsDisk, open_engine: Callable[[], Engines], writes_pages: bool) -> None:
-    """Writes the older files of the commit log into the storage engine one at a time, and removes each file afterwards.
+    """Flushes and removes all but the last two segments, if the log is too long for the disk. Call it before the store opens.
 
-    Call it before the store opens. It acts only if the log is larger than the fraction UNFLUSHED_ROOM_SHARE of the free disk
-    space, because flushing such a log at once could fill the disk. The last two files of the log stay.
-
-    Raises FlushFailed if the engine cannot be written, and any error that opening a store can raise. No write is lost in
-    either case.
+    Raises FlushFailed, and any error that opening a store can raise. No write is lost in either case.
     """
     names = segments_of(disk)
     sizes = [(disk.path / name).stat().st_size for name in names]
@@ -56,11 +52,7 @@ def shorten_log(disk: OsDisk, open_engine: Callable[[], Engines], writes_pages: 
 
 
 def flush_segment(disk: Disk, name: str, end: int, engine: Engine, writes_pages: bool) -> None:
-    """Replays the commit log's file `name`, and flushes the replayed writes to the storage engine. Raises FlushFailed.
-
-    `end` is the offset in the whole log at which this file ends. With `writes_pages`, large collections are stored in pieces.
-    No file of the log is changed.
-    """
+    """Replays and flushes the segment `name`, which ends at the offset `end`. Its file stays. Raises FlushFailed."""
     worker = _Jobs()
     results = list[object]()
     pin = Fork()  # While it lives, no freed page is deleted. The heads in later segments may need any of them (S10).

@@ -40,10 +40,7 @@ def slots_of_a_job(table_bytes: int) -> int:
 
 
 class SpaceReclaimer:
-    """Frees the disk space of removed rows by *passes*. In a pass, the storage engine rewrites the files of all slots.
-
-    A pass is divided into jobs for a worker, each of which covers some slots.
-    """
+    """Runs the *passes*, in each of which the engine rewrites its files, some slots at a time."""
 
     def __init__(
         self,
@@ -72,11 +69,9 @@ class SpaceReclaimer:
         self._began_ms = self._low_look_ms = clock_ms()
 
     def is_due(self, removed_rows: int, removed_bytes: int, log_bytes: int, memtable: list[dict[bytes, bytes]]) -> bool:
-        """Returns whether so much has been removed that the store should flush, and then `begin` a pass.
+        """Returns whether so much has been removed since the last pass that the store should flush, and then `begin` one.
 
-        That is so if the removals since the last pass amount to a quarter of the bytes on disk, or a quarter of the rows,
-        unless the store is smaller than DISK_BYTES_MIN. `removed_rows` and `removed_bytes` are totals since the store opened.
-        The sizes are checked at most once in LOOK_MS, and never during a pass.
+        `removed_rows` and `removed_bytes` are totals since the store opened. The sizes are checked at most once in LOOK_MS.
         """
         rows = removed_rows - self._rows_before
         size = removed_bytes - self._bytes_before
@@ -91,11 +86,9 @@ class SpaceReclaimer:
         return disk_bytes >= DISK_BYTES_MIN and (size >= SHARE * disk_bytes or rows >= SHARE * all_rows)
 
     def is_urgent(self, removed_rows: int, removed_bytes: int, space: Space, level: int, compaction_bytes: int) -> bool:
-        """Returns whether a pass should begin now. Call it if the disk is low on space, or if the last pass has failed.
+        """Returns whether a pass should begin now, because the disk is low on space or the last pass has failed.
 
-        `removed_rows` and `removed_bytes` are totals since the store opened. `room_bytes` is the free space beyond what the
-        node keeps in reserve, and 0 if the disk is full. `missing_bytes` is the space that the disk lacks to rewrite the
-        files at their present size. No pass begins until at least `missing_bytes` have been removed.
+        A rewrite of the present files needs `compaction_bytes`. If less is free, no pass begins until the rest has been removed.
         """
         if level == AMPLE and not self._has_failed:
             return False
@@ -114,10 +107,7 @@ class SpaceReclaimer:
         return size + grown >= max(room_bytes, DISK_BYTES_MIN) or (not room_bytes and has_lost_rows)
 
     def begin(self, removed_rows: int, removed_bytes: int, error: BaseException | None) -> None:
-        """Begins a pass. Call it after a flush, with the totals of rows and bytes that had been removed before that flush.
-
-        If the flush has failed with `error`, no pass begins. The store reports the failure itself.
-        """
+        """Begins a pass after a flush, unless that has failed with `error`. The totals are those from before the flush."""
         if error is None:
             self._has_failed = False
             self._unreclaimed_bytes += removed_bytes - self._bytes_before

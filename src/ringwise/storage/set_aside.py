@@ -37,33 +37,24 @@ def finish_setting_aside(disk: OsDisk) -> None:
 
 
 def last_set_aside(directory: Path) -> Path | None:
-    """Returns the newest folder into which `set_aside` has moved the directory's old data, or None if there is none."""
+    """Returns the newest folder of old data, or None."""
     return max(directory.glob(f"{PREFIX}*"), default=None)
 
 
 def set_aside_bytes(directory: Path) -> int | None:
-    """Returns the total size of the folders into which `set_aside` has moved the directory's old data, or None if there is no
-    such folder. It reads the size of each file.
-    """
+    """Returns the size of all folders of old data, or None if there is none. It reads the size of each file."""
     folders = list(directory.glob(f"{PREFIX}*"))
     return sum(map(_size_bytes, folders)) if folders else None
 
 
 def outdated_name(directory: Path) -> str:
-    """Returns the name of the node whose data `set_aside` has last moved into a subfolder of the directory.
-
-    Returns "" if there is no such folder, or if that node was not a member of a cluster.
-    """
+    """Returns the name of the node whose data were last set aside, or "" unless that node was a member of a cluster."""
     folder = last_set_aside(directory)
     return summary.name if folder is not None and (summary := summary_of(folder)).is_member else ""
 
 
 def lacking_bytes(directories: Sequence[Path]) -> int:
-    """Returns how many bytes of free space are missing if each data directory is to grow back to its former size.
-
-    The former size is that of the old data that `set_aside` has last moved into a subfolder. The directories must be on one
-    file system. The function reads the size of each of their files.
-    """
+    """Returns the free space that these directories of one file system lack to grow to the size of their last old data."""
     missing = 0
     for directory in directories:
         if (folder := last_set_aside(directory)) is not None:
@@ -81,11 +72,7 @@ def _size_bytes(path: Path) -> int:
 
 
 def _fill(folder: Path) -> Path:
-    """Moves the content of the folder's parent directory into the folder, durably. The lock file, lost+found and other
-    folders of old data stay.
-
-    It then removes the suffix ".moving" from the folder's name, and returns the new path.
-    """
+    """Moves the data directory's content into the folder, durably, and returns the folder's final path."""
     directory = folder.parent
     for entry in sorted(directory.iterdir()):
         if entry.name not in _STAYING and not entry.name.startswith(PREFIX):

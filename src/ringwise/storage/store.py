@@ -99,18 +99,7 @@ class StoreConfig:
 
 
 class Store(Records, StoreLog):
-    """Stores the records of one node: in the commit log, the memtable, the cache and the *engine*, the storage on the disk.
-
-    It implements `Store` of core/local/interface.py, which also documents the methods that have no docstring here.
-
-    A *turn* is one iteration of the event loop. A *row key* is a client's key behind the prefix of its bucket. The
-    *summaries* are the Merkle tree, the counts of keys and bytes, and the expiry index. *Ingested* rows come in bulk, and
-    bypass the log and the memtable. A large collection is stored in several rows, its *pages*. A log *offset* is an offset
-    in the commit log.
-
-    A bucket is *live* while it is in use. A *purge* removes the rows of emptied and dropped buckets. It spares the buckets in
-    `held`, whose rows are still being saved so that the emptying can be undone (S13).
-    """
+    """The implementation of `Store` of core/local/interface.py, which documents the methods that have no docstring here."""
 
     def __init__(
         self,
@@ -127,12 +116,9 @@ class Store(Records, StoreLog):
     ) -> None:
         """Opens the store, and replays the commit log.
 
-        `early` is called for each flush, and returns a fraction from 0 to 1. The flush begins when the memtable is that
-        fraction short of its limits. This keeps replicas, which fill equally fast, from flushing at the same moment.
-
-        `readers` runs the reads that clients wait for, and `start_sync` runs the syncs that clients wait for. Both default to
-        `worker`. As long as the caller keeps a reference to `replayed`, the store does not delete the pages that earlier
-        flushes have freed.
+        `early` returns, for each flush, the fraction by which it begins short of the memtable's limits. This keeps replicas from
+        flushing at the same moment. `readers` and `start_sync` run the reads and syncs that clients wait for, and default to
+        `worker`. While the caller keeps `replayed`, the store deletes no page that earlier flushes have freed.
         """
         config = config or StoreConfig()
         StoreLog.__init__(self, disk, config.sync_mode, clock_ms, conditions, start_sync)
@@ -236,7 +222,6 @@ class Store(Records, StoreLog):
         self._cache_shares.resize_caches()
 
     def compute[T](self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
-        """Runs a job in a worker, and then calls `then` on the event loop with its result or its exception."""
         self._worker.submit(job, then)
 
     def read_pages[T](self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
@@ -245,10 +230,9 @@ class Store(Records, StoreLog):
     def set_live_buckets(
         self, live: Collection[bytes], fresh: Collection[bytes], void: Sequence[tuple[bytes, bytes]]
     ) -> None:
-        """Sets the prefixes of the buckets that are in use, and begins to purge the rows of emptied and dropped buckets.
+        """Sets the prefixes of the buckets that are in use, and has the rows in the `void` ranges of prefixes purged.
 
-        `fresh` are the live buckets that have no rows yet. `void` has the ranges (low, high) of the prefixes to purge. While
-        any bucket is `held`, the purge waits for `release`.
+        `fresh` are the live buckets that have no rows yet.
         """
         self._has_timed_flushes = any(is_btree_row(prefix) or is_memory_row(prefix) for prefix in live)
         self._has_btree = any(map(is_btree_row, live))
@@ -263,9 +247,7 @@ class Store(Records, StoreLog):
 
     @property
     def is_purging(self) -> bool:
-        """Returns whether the store is deleting the rows of flushed buckets, and can make progress. It makes none while the
-        deletion, a flush of the memtable or the commit log has failed.
-        """
+        """Returns whether a purge is under way, and no failure of the purge, a flush or the log holds it up."""
         purge = self._purges.running
         return not (purge is None or purge.is_paused or self.failed or self.flush_fails)
 
@@ -278,7 +260,7 @@ class Store(Records, StoreLog):
         return self._drops.is_active
 
     def checkpoint[T](self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
-        """Requests a flush of all writes so far, after which a worker runs `job`. No other flush begins while the job runs.
+        """Flushes all writes so far, and then has a worker run `job`, during which no other flush begins.
 
         `then` gets the job's result, the job's exception, or the error of the flush.
         """
@@ -286,10 +268,7 @@ class Store(Records, StoreLog):
         self._background_offset = 0
 
     def has_lost(self, slot: int, row_key: bytes) -> bool:
-        """Returns whether the row's record now counts as damaged, because one of its pages is damaged (S4).
-
-        Call it after a PageUnreadable. The method first evaluates all page reads that have failed since the last evaluation.
-        """
+        """Returns whether the row's record counts as damaged because of one of its pages (S4). Call it after a PageUnreadable."""
         self._collections.judge_faults()
         return storage_key(slot, row_key) in self._lost and row_key not in self.tables[slot]
 
@@ -300,11 +279,9 @@ class Store(Records, StoreLog):
         return taken
 
     def scrub(self, wall_ms: int) -> list[tuple[int, bytes]]:
-        """Passes the wall-clock time to the *scrub*, the slow background check of all records. Returns the (slot, row key)
-        pairs that were found damaged since the last call.
+        """Tells the scrub the time, and returns the (slot, row key) pairs that it has found damaged since the last call.
 
-        The caller has to have these rows repaired from other replicas (S4). If the cache still has the record of such a row,
-        the store also writes that record again. An empty row key stands for a whole slot that cannot be read.
+        The caller has to have these rows repaired from other replicas (S4). An empty row key stands for an unreadable slot.
         """
         scrub = self._scrub
         scrub.set_time(wall_ms)
@@ -324,19 +301,14 @@ class Store(Records, StoreLog):
 
     @property
     def needs_last_flush(self) -> bool:
-        """Returns whether the node should flush before a clean stop.
-
-        It should if the log would take long to replay, or if a flush is under way. It also should if in-memory buckets may
-        have unflushed writes, because the log may lack their values.
+        """Returns whether the node should flush before a clean stop: if the replay would be long, if a flush is under way, or if
+        `memory` buckets may have unflushed writes, whose values the log may lack.
         """
         is_long = self._logged_records > STOP_RECORDS_MAX or self.log_offset - self._engine.log_offset > STOP_BYTES_MAX
         return is_long or self._flush is not None or bool(self._memory_buckets and self._logged_records)
 
     def append(self, chunks: Sequence[bytes]) -> int:
-        """Appends `chunks`, the encoded batches of a turn's writes, to the commit log. Returns the log's new end offset.
-
-        Raises WritingEnded if the log has failed. The log may then lack some of the chunks.
-        """
+        """Appends a turn's chunks to the log, and returns its new end. Raises WritingEnded, and the log may then lack some."""
         for chunk in chunks:
             count = _record_count(chunk)
             self._memtable_records += count
@@ -353,24 +325,20 @@ class Store(Records, StoreLog):
         return bool(self.memory.buckets) and all(all(map(serves_cache, row_keys_in(chunk))) for chunk in chunks)
 
     def begin_ingestion(self) -> Ingestion:
-        """Returns a new `Ingestion`, which stores the batches of rows from one sender, bypassing the log and the memtable."""
         port = StorePort(self._next_offset, lambda: self._reads.flushes, self._in_memory, self._note_ingested)
         return Ingestion(self._engine, self._ingested, self._summaries, port)
 
     def _next_offset(self) -> int:
-        """Appends an empty entry to the commit log, and returns the new end offset. Raises WritingEnded.
+        """Appends an empty entry to the log, and returns its new end. Raises WritingEnded.
 
-        Each flush is identified by the log offset at which it begins, and so are its pages (S6). Ingested rows do not
-        advance the log, so without this entry two flushes could have the same offset.
+        A flush and its pages are named by the log's offset (S6), which ingested rows do not advance.
         """
         return self._log.append([_NO_ROWS])
 
     def _note_ingested(self, row_keys: Iterable[bytes], in_haste: bool) -> None:
-        """Notes that the engine will get ingested rows. These bypass the cache, so a key that memory lacks may now exist on
-        the disk.
+        """Notes that the engine will get rows that the cache lacks. `row_keys` has one of them for each slot and bucket.
 
-        `row_keys` has one sample key for each slot and bucket with such rows. With `in_haste`, the node does its background
-        work without pauses until the rows are flushed. That is meant for a node that serves no clients.
+        With `in_haste`, which is for a node without clients, background work does not pause until the rows are flushed.
         """
         self._has_older = self._walks.on_disk = True
         for row_key in row_keys:
@@ -384,10 +352,7 @@ class Store(Records, StoreLog):
         return self._ingested.new.size_bytes / self._memtable_bytes_max
 
     def put_absent(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
-        """Puts those records into the memtable whose keys are surely absent, and returns the indexes of the other records.
-
-        The next flush adds no keys of these slots to the cache.
-        """
+        """Puts the records of surely absent keys, and returns the indexes of the others. Their flush bypasses the cache."""
         others = self._put_absent(slots, row_keys, records)
         if len(others) < len(row_keys):
             self._taken_slots.update(slots)
@@ -396,11 +361,9 @@ class Store(Records, StoreLog):
     def stage(
         self, slot: int, row_key: bytes, trees: Sequence[Tree], then: Callable[[list[Tree] | BaseException], None]
     ) -> None:
-        """Makes the next flush store the pages of a collection that is still being built, before it becomes the key's record
-        (S10).
+        """Makes the next flush store the pages of a collection that is still being built (S10).
 
-        `trees` are the trees of pages that hold the collection. In a later turn, `then` gets equal trees that refer to the
-        stored pages, or gets the error.
+        In a later turn, `then` gets equal trees that refer to the stored pages, or gets the error.
         """
         size = min(self._memtable_bytes_max // 2, sum(tree.memory_bytes for tree in trees))
         self._staged_bytes += size
@@ -440,19 +403,14 @@ class Store(Records, StoreLog):
         return BTREE_FLUSH_FACTOR if self._has_btree else 1
 
     def when_log_grows(self, by_bytes: int, then: Callable[[], None]) -> None:
-        """Calls `then` once, at the end of the turn in which the log has grown by `by_bytes`. Cancels any earlier such
-        request.
-        """
+        """Calls `then` once, at the end of the turn in which the log has grown by `by_bytes`. Replaces any earlier request."""
         self._watched_offset = self.log_offset + by_bytes
         self._on_growth = then
 
     def make_room(self, space: Space, level: int, compaction_bytes: int) -> None:
-        """Requests an early flush or compaction, if the disk's free `space` calls for it (S12).
+        """Requests a compaction if the disk needs one, or a flush if the log or the memtable is large for its room (S12).
 
-        It requests a flush if the log or the unflushed writes are large in relation to the free space, because a flush
-        shortens the log. It considers a compaction if `level`, which rates the free space, is not AMPLE, or if the last
-        compaction has failed. `compaction_bytes` is the free space that a compaction needs to rewrite the files at their
-        present size.
+        `level` rates the free `space`. `compaction_bytes` is the free space that a rewrite of the present files needs.
         """
         is_flush_pending = self._flush is not None or self._flush_due or self._checkpoints.waiting
         if self.failed or is_flush_pending:
@@ -466,13 +424,7 @@ class Store(Records, StoreLog):
             self._flush_due = True
 
     def pace_rewrites(self, space: Space, compaction_bytes: int, refuses_growth: bool) -> None:
-        """Sets `is_paced`, which makes the store refuse all writes until a compaction has freed space on a full disk.
-
-        `refuses_growth` means that the cluster already refuses commands that add data. Commands such as EXPIRE still run, and
-        store a value again, so the engine's files keep growing until a compaction removes the old copies (S12). `is_paced`
-        becomes true if this growth exceeds a limit, provided that a compaction is running or has room to run. A compaction
-        needs `compaction_bytes` of free space.
-        """
+        """Sets `is_paced`, which makes the store refuse all writes until a compaction has freed space on a full disk (S12)."""
         self.is_paced = self._reclaimer.must_pace(self.flush_bytes, space, compaction_bytes, refuses_growth)
 
     @property
@@ -482,18 +434,12 @@ class Store(Records, StoreLog):
 
     @property
     def pressure(self) -> float:
-        """Returns how full the memtable is, as a multiple of its limit.
-
-        A flush is due at 1 at the latest. Above 2, writes may be refused (see `overloaded`).
-        """
+        """Returns the memtable's size as a multiple of its limit. A flush is due at 1, and writes may be refused above 2."""
         return max(self._memtable_bytes, self._collection_bytes, self._staged_bytes) / self._memtable_bytes_max
 
     @property
     def unflushed_memtables(self) -> float:
-        """Returns the size of all unflushed writes, as a multiple of the memtable's limit.
-
-        Unlike `pressure`, it includes the memtable that is being flushed.
-        """
+        """Returns `pressure` plus the size of the frozen memtable, in the same unit."""
         return self.pressure + self._frozen_bytes / self._memtable_bytes_max
 
     @property
@@ -507,27 +453,23 @@ class Store(Records, StoreLog):
 
     @property
     def overloaded(self) -> bool:
-        """Returns whether the node has to refuse new writes, because flushes, or the compactions of a full disk, do not keep
-        up.
-        """
+        """Returns whether new writes have to be refused, because flushes or the compactions of a full disk do not keep up."""
         return self._memtable_bytes > 2 * self._memtable_bytes_max or self._has_piled_pages or self.is_paced
 
     @property
     def is_full(self) -> bool:
-        """Returns whether memory is so full that the node refuses even the writes that other nodes send to it as a replica.
+        """Returns whether the node refuses even the writes that it gets as a replica.
 
-        Such a refusal leaves the coordinator unsure of the write's outcome. So this limit is higher than that of
-        `overloaded`, at which the node refuses only new writes.
+        Such a refusal leaves the coordinator unsure of the outcome, so this limit is higher than that of `overloaded`.
         """
         return self._memtable_bytes > 2 * self._memtable_bytes_max + UNDER_WAY_BYTES or self._has_piled_pages
 
     # -- time
 
     def end_turn(self) -> bool:
-        """Starts the work that is due at the end of a turn: the sync of the log, and the queued reads from the disk.
+        """Starts the sync of the log and the queued reads from the disk.
 
-        Returns whether `background` should run soon. If not, it is enough to call `end_turn` and `background` a few times a
-        second.
+        Returns whether `background` should run soon. Otherwise it is enough to call both methods a few times a second.
         """
         if self._log.offset >= self._watched_offset:
             self._watched_offset = NO_OFFSET
@@ -547,7 +489,6 @@ class Store(Records, StoreLog):
         return has_more
 
     def _has_job(self) -> bool:
-        """Returns whether any background work is under way that needs further calls of `background`."""
         is_settling = self._summaries.is_behind or not self._catch_up.is_done
         is_reading = self._scrub.is_running or self._page_scrub.is_running or self.memory.is_busy
         is_writing = self._flush or self._purges.running or self._checkpoints.waiting or self._reclaimer.is_running
@@ -612,7 +553,7 @@ class Store(Records, StoreLog):
         return self._memtable_bytes >= self._memtable_bytes_max
 
     def close(self) -> int:
-        """Closes the commit log and the engine, and gives up a running flush. Returns the end offset of the synced log.
+        """Gives up a running flush, closes the log and the engine, and returns the end of the synced log.
 
         The worker must be idle. Raises WritingEnded if the log is incomplete.
         """
@@ -649,10 +590,8 @@ class Store(Records, StoreLog):
         return not self._engine.busy() and (due or not self._is_mostly_overwritten())
 
     def _is_mostly_overwritten(self) -> bool:
-        """Recounts the rows of a memtable that seems full, and returns whether it still has room.
-
-        It may have room because its estimated size counts each write, even of the same key. If the unflushed part of the log
-        is long, the result is always False, so that a flush keeps the replay at the next start short.
+        """Recounts a memtable that seems full, and returns whether it has room after all, because writes have replaced each
+        other. A long log always gives False, so that a flush keeps the next replay short.
         """
         self._count_memtable()
         if self._log.offset - self._engine.log_offset > REPLAY_FACTOR * self._memtable_bytes_max:
@@ -672,11 +611,7 @@ class Store(Records, StoreLog):
         self._memtable_records = count
 
     def _settle_until(self, deadline_ms: float, left: int) -> bool:
-        """Updates the summaries with recently written rows, until at most `left` rows still need that or the deadline has
-        passed.
-
-        Returns whether at most `left` such rows remain.
-        """
+        """Settles written rows until at most `left` remain or the deadline passes. Returns whether at most `left` remain."""
         while self._summaries.unsettled > left or (not left and self._summaries.written_row_keys):
             self._summaries.settle(SETTLE_RUN)
             if self._clock_ms() >= deadline_ms:
@@ -684,10 +619,9 @@ class Store(Records, StoreLog):
         return self._summaries.unsettled <= left
 
     def _freeze(self) -> Flush:
-        """Freezes the memtable and the summaries, and starts an empty memtable. Returns the `Flush` of the frozen memtable.
+        """Freezes the memtable and the summaries, starts an empty memtable, and returns the new flush.
 
-        The flush includes records that were put in this turn, but are not logged yet. That does no harm: they are logged
-        after the offset at which the flush begins, so a restart merely replays them once more.
+        The flush includes this turn's records, which are logged only behind its offset. A restart merely replays them again.
         """
         self._flush_due = False
         if self._drops.needs_flush:
@@ -732,18 +666,11 @@ class Store(Records, StoreLog):
         return self._flush
 
     def _staged_slots(self) -> set[int]:
-        """Returns the slots for which the next flush writes rows that are not in the memtable.
-
-        These are ingested rows, and the pages of collections that are still being built.
-        """
         return {int.from_bytes(each.key[:2]) for each in self._stagings} | self._ingested.slots
 
     def _shrink(self, revisions_bytes_max: int, slot: int, row_key: bytes) -> None:
-        """Reduces the memory of a collection that was just flushed, and of its newer version in the memtable, if there is
-        one.
-
-        Afterwards the collection only refers to its stored pages, and keeps at most `revisions_bytes_max` bytes of the
-        history of its recent changes. Otherwise the pages and that history would fill the next memtable at once.
+        """Makes a just flushed collection, and its newer version in the memtable, refer to the stored pages, and keep at most
+        `revisions_bytes_max` of their history. Otherwise they would fill the next memtable at once.
         """
         if not (self.writes_pages and self._frozen):
             return
@@ -784,14 +711,9 @@ class Store(Records, StoreLog):
         self._ingested.flushed()
 
     def _report_overload(self) -> None:
-        """Sets or clears `memtable_full`, the condition that tells the operator that the node refuses writes for lack of
-        memory.
+        """Tells the operator of an overload, unless it only comes from waiting for the compaction of a full disk.
 
-        It sets the condition once the store has been overloaded for OVERLOADED_MS, or at once if the flush has failed. An
-        overload while the store waits for the compaction of a full disk (`is_paced`) does not count.
-
-        It also marks the store as overloaded if changed collections take too much memory while a flush is stuck. Without a
-        stuck flush, their memory proves nothing: a collection that is not stored as pages may stay that large for ever.
+        Changed collections overload the store only while a flush is stuck, because one without pages may stay large for ever.
         """
         is_stuck = self._flush is not None and (self._flush.failed or self._clock_ms() > self._frozen_ms + STUCK_MS)
         self._has_piled_pages = is_stuck and self._collection_bytes > 3 * self._memtable_bytes_max + UNDER_WAY_BYTES
@@ -815,11 +737,7 @@ class Store(Records, StoreLog):
         self.checkpoint(lambda: None, partial(self._delete_pages, begin))
 
     def _delete_pages(self, then: Callable[[BaseException | None], None], error: BaseException | None) -> None:
-        """Calls `then` with the `error`, or None, of a flush that has just ended.
-
-        If that flush has succeeded and had collections with pages, the method requests a second flush, and calls `then` only
-        after it. The second flush deletes the pages that the first flush has made obsolete.
-        """
+        """Calls `then` after a flush. If that flush has freed pages, a second flush deletes them first."""
         if error is None and self._has_flushed_pages:
             self.checkpoint(lambda: None, then)
         else:
@@ -841,10 +759,7 @@ class Store(Records, StoreLog):
         )
 
     def _memory_purged(self) -> None:
-        """Recounts the memtable after a purge, and requests a flush if the log is long or the disk is nearly full.
-
-        That flush frees the part of the log that still has the purged rows.
-        """
+        """Recounts the memtable. If the log is long or the disk nearly full, requests a flush to free the log of purged rows."""
         self._count_memtable()
         self._flush_due = self._log.offset - self._engine.log_offset > self._segment_bytes
         with suppress(OSError):  # the log names a broken disk
@@ -861,10 +776,7 @@ class Store(Records, StoreLog):
 
 
 def _record_count(chunk: bytes) -> int:
-    """Returns the number of records in a *chunk*, an encoded batch of writes.
-
-    A chunk is a msgpack array of equally long arrays, so the function reads only the length of the first inner array.
-    """
+    """Returns the number of records in an encoded chunk, from the length of its first msgpack array."""
     head = chunk[1]
     if head == 0xDC:
         return int.from_bytes(chunk[2:4], "big")

@@ -43,10 +43,7 @@ def settle(directory: Path) -> None:
 
 
 def volume_of(directory: Path) -> bytes:
-    """Returns an identifier of the directory's file system.
-
-    All containers of a machine get the same identifier for the same file system, and no other machine gets it.
-    """
+    """Returns an identifier of the directory's file system, which all containers of this machine share, and no other machine."""
     machine = _BOOT_ID.read_text().strip() if _BOOT_ID.exists() else socket.gethostname()
     return f"{machine} {_btrfs_uuid(directory) or directory.stat().st_dev}".encode()
 

@@ -65,16 +65,13 @@ _decode_manifest = msgspec.msgpack.Decoder(Manifest).decode
 
 
 def prefixes_of(document: Document, *, caches: bool = True) -> set[bytes]:
-    """Returns the prefix of each bucket in the topology `document`. All row keys of a bucket begin with its prefix. If
-    `caches` is False, the buckets with the engine `memory` are left out.
-    """
+    """Returns the prefixes of the buckets in `document`, without those of `memory` buckets unless `caches` is set."""
     buckets = [rules for rules in document.all_buckets() if caches or rules.engine != MEMORY]
     return {BucketIncarnation(rules.number, rules.incarnation).prefix for rules in buckets}
 
 
 def slots_at_risk(document: Document, present: Collection[NodeId]) -> int:
-    """Returns in how many slots a backup may lack an acknowledged write, if it has the snapshots of only the `present`
-    members.
+    """Returns in how many slots a backup of only the `present` members may lack an acknowledged write.
 
     Members that have lost their data count as absent, too.
     """
@@ -90,9 +87,7 @@ def snapshot_name(name: str, node: NodeId) -> str:
 
 
 def check_backups(directory: Path) -> list[Path]:
-    """Returns the backups in a directory, the oldest first. Raises BackupUnusable if the directory has anything else, and
-    OSError if it cannot be read.
-    """
+    """Returns the backups in a directory, the oldest first. Raises BackupUnusable if it has anything else, and OSError."""
     backups = sorted(entry for entry in directory.iterdir() if entry.name != "lost+found")
     if any(entry.is_symlink() or not BACKUP_NAME.fullmatch(entry.name) for entry in backups):
         raise BackupUnusable(f"{directory} has other files than backups: name an empty directory")
@@ -102,11 +97,10 @@ def check_backups(directory: Path) -> list[Path]:
 def begin_snapshot(
     directory: Path, backup: str, name: str, node: NodeId, data: Path | None = None
 ) -> tuple[Path, Path | None]:
-    """Creates the directory for a node's snapshot in a backup. Returns that directory, and the node's last finished snapshot
-    or None.
+    """Creates the directory of a node's snapshot. Returns it, and the node's last finished snapshot or None.
 
-    It also removes the unfinished snapshots of other backups. A client has chosen `directory`, so the function writes there
-    only if it exists, has nothing but backups, and lies outside the `data` directory. Raises BackupUnusable and OSError.
+    It also removes the unfinished snapshots of other backups. A client has chosen `directory`, so that has to exist, have nothing
+    but backups, and lie outside the `data` directory. Raises BackupUnusable and OSError.
     """
     if not BACKUP_NAME.fullmatch(backup):
         raise BackupUnusable("the name of a backup is a time, such as 20261225-040618.123")
@@ -137,9 +131,7 @@ def write_manifest(snapshot: Path, manifest: Manifest) -> None:
 
 
 def make_durable(snapshot: Path, previous: Path | None) -> tuple[int, int]:
-    """Syncs all files of a snapshot to the disk. Returns two sizes in bytes: that of all these files, and that of the files
-    that are not hard links shared with the snapshot `previous`. Raises OSError.
-    """
+    """Syncs a snapshot. Returns the bytes of all its files, and of those that `previous` does not share. Raises OSError."""
     for path in (*snapshot.rglob("*"), snapshot):
         sync_path(path)
     sizes = _sizes(snapshot)
@@ -148,9 +140,7 @@ def make_durable(snapshot: Path, previous: Path | None) -> tuple[int, int]:
 
 
 def finish_snapshot(snapshot: Path) -> None:
-    """Marks a snapshot as finished, so that a restore may use it. To do so, the function removes the suffix `.unfinished`
-    from the directory's name, and syncs that change. The snapshot's manifest must have been written. Raises OSError.
-    """
+    """Renames a snapshot, whose manifest must be written, durably so that a restore may use it. Raises OSError."""
     snapshot.rename(snapshot.with_suffix(""))
     sync_path(snapshot.parent)
     sync_path(snapshot.parent.parent)
@@ -165,10 +155,9 @@ def discard_snapshot(snapshot: Path) -> None:
 
 
 def _remove_unfinished(backup: Path, trash: Path) -> None:
-    """Removes the unfinished snapshots of an earlier backup. That includes the snapshots of other nodes, because those nodes
-    may be gone for good.
+    """Removes the unfinished snapshots of an earlier backup, also those of other nodes, which may be gone for good.
 
-    Each snapshot is first renamed to `trash`, so that two nodes of one machine never remove the same one.
+    Each is first renamed to `trash`, so that two nodes of one machine never remove the same one.
     """
     with suppress(FileNotFoundError):  # another node of this machine has removed the whole backup
         for leftover in _unfinished_in(backup):
@@ -194,14 +183,10 @@ def _sizes(directory: Path) -> dict[int, int]:
 
 
 class Snapshot:
-    """Stands for the directory that one node has saved for a backup. The directory has the files of the node's storage
-    engines, and a *manifest*. The manifest has the number of the saved rows, and their hashes.
-    """
+    """The directory that one node has saved for a backup."""
 
     def __init__(self, path: Path) -> None:
-        """Reads the manifest of the snapshot at `path`. Raises StorageError if the manifest is damaged or has an unknown
-        format, and TopologyTooNew if a later release has written its topology.
-        """
+        """Reads the manifest. Raises StorageError if it is damaged or of an unknown format, and TopologyTooNew."""
         self.path = path
         try:
             data = (path / MANIFEST).read_bytes()
@@ -221,11 +206,7 @@ class Snapshot:
         return open_to_read(self.path)
 
     def rows(self) -> Iterator[StoredRow]:
-        """Yields all rows in the order of their storage keys. Raises StorageError at a damaged row.
-
-        After the last row, the method compares the number and the hashes of the rows with the manifest. So it raises
-        StorageError for missing rows only then.
-        """
+        """Yields all rows in ascending order. Raises StorageError at a damaged row, or at the end if rows are missing."""
         with closing(self.open()) as engine:
             verification = Verification(engine, live=prefixes_of(self.document))
             for page in verification.pages():
@@ -242,30 +223,24 @@ class Snapshot:
         self.manifest = msgspec.structs.replace(saved, contents=verification.contents)
 
     def verify(self, progress: Callable[[int], None]) -> None:
-        """Reads and checks all rows, and calls `progress` with each slot that it reaches. Raises StorageError if the snapshot
-        is damaged.
+        """Checks all rows, and calls `progress` with each slot that it reaches. Raises StorageError if the snapshot is damaged.
 
-        Afterwards, `sections` can be used even if an old release has written the manifest without the hashes that `sections`
-        returns.
+        Afterwards `sections` works even if an old release has written the manifest without a table of contents.
         """
         for slot, _ in groupby(self.rows(), itemgetter(1)):
             progress(slot)
 
     def sections(self, slots: range) -> dict[bytes, int]:
-        """Returns the hash of each section in these slots. A *section* is the rows of one bucket in one slot. The keys of the
-        result are the prefixes of the sections' storage keys, in ascending order.
-        """
+        """Returns the hash of each section (integrity/contents.py) in these slots, by its prefix, in ascending order."""
         assert self.manifest.contents is not None
         return sections_in(self.manifest.contents, slots)
 
 
 def snapshots_in(path: Path) -> list[Path]:
-    """Returns the finished snapshots of one backup, which has a snapshot for each node. `path` is that backup, or a directory
-    with several backups. Raises BackupUnusable if there is no finished snapshot.
+    """Returns the finished snapshots of the backup `path`, or of the newest backup in `path` that has any.
 
-    Of several backups, the function takes the newest one with any finished snapshot, because an older one would silently give
-    older data. No snapshot is finished before the backup has all that it will get. A backup that is dated in the future counts
-    as older than all others.
+    An older backup would silently give older data, and no snapshot is finished before its backup has all that it will get. A
+    backup that is dated in the future counts as the oldest. Raises BackupUnusable if there is no finished snapshot.
     """
     backups = [each for each in backups_in(path) or [path] if _finished_in(each)]
     if not backups:
@@ -300,9 +275,7 @@ class Backup:
     """Has the snapshots of one backup, by their nodes, and the names of the members whose snapshots are `missing`."""
 
     def __init__(self, snapshots: list[Snapshot]) -> None:
-        """Combines the snapshots into a backup, whose topology is the newest one that any of them has saved. Raises
-        BackupUnusable if the snapshots are not all of the same backup and cluster.
-        """
+        """Takes the newest topology of the snapshots. Raises BackupUnusable unless all are of the same backup and cluster."""
         self.snapshots = {each.manifest.node: each for each in snapshots}
         self.name = snapshots[0].manifest.backup
         self.document = max((each.document for each in snapshots), key=attrgetter("epoch"))

@@ -47,9 +47,7 @@ class _Entry(tarfile.TarInfo):
 
 
 def add_file(stream: BinaryIO, snapshot: str, file: SnapshotFile, pieces: Iterable[bytes]) -> None:
-    """Writes one file of a node's snapshot into the tar archive `stream`, below the path `snapshot`. `pieces` yields the
-    file's content. Raises BackupUnusable if that content is damaged, and OSError if the write fails.
-    """
+    """Writes a file of a snapshot into the archive. Raises BackupUnusable if its `pieces` are damaged, and OSError."""
     entry = tarfile.TarInfo(f"{snapshot}/{file.name}")
     entry.size = file.size
     entry.mode = 0o600
@@ -65,9 +63,7 @@ def end_archive(stream: BinaryIO) -> None:
 
 
 def first_snapshot(head: bytes) -> str:
-    """Returns the name of the first node's snapshot in a backup's tar archive, or "" if the archive is empty. `head` has the
-    first bytes of the archive. Raises BackupUnusable if they are not those of a tar archive.
-    """
+    """Returns the first snapshot's name in the archive that begins with `head`, or "" if it is empty. Raises BackupUnusable."""
     try:
         with tarfile.open(fileobj=io.BytesIO(head), mode="r|", tarinfo=_Entry) as archive:
             entry = archive.next()
@@ -84,10 +80,9 @@ def unpack(stream: BinaryIO, directory: Path) -> None:
 def unpack_small_files(
     stream: BinaryIO, directory: Path, read: Callable[[int, int], Iterable[bytes]]
 ) -> dict[Path, RemoteFile]:
-    """Unpacks a backup's uncompressed tar archive into the directory, but skips the large data files of the storage engines.
+    """Unpacks an uncompressed archive without its large files. Raises BackupUnusable and OSError.
 
-    Returns a `RemoteFile` for each skipped file, by the path that the file would have. A `RemoteFile` gets its content later
-    from `read`, which yields the bytes of the archive between two offsets. Raises BackupUnusable and OSError.
+    Returns each skipped file by the path that it would have. `read` yields the archive's bytes between two offsets.
     """
     skipped = _unpack(stream, directory, "r:", is_large)
     return {
@@ -110,9 +105,9 @@ def is_uncompressed(path: Path) -> bool:
 def _unpack(
     stream: BinaryIO, directory: Path, mode: Literal["r|*", "r:"], skips: Callable[[str], bool]
 ) -> dict[Path, tarfile.TarInfo]:
-    """Unpacks a backup's tar archive into the directory, except for the files for whose names `skips` returns True. Returns
-    the skipped entries, by the paths that they would have. Raises BackupUnusable if the archive is damaged, or has a file
-    that belongs to no node's snapshot.
+    """Unpacks an archive, and returns the entries that it `skips` by the paths that they would have.
+
+    Raises BackupUnusable if the archive is damaged, or has a file that belongs to no snapshot.
     """
     skipped = {}
     try:

@@ -51,24 +51,18 @@ class SavedBackup(NamedTuple):
         return self.place.rpartition("/")[2]
 
     def is_of(self, document: Document) -> bool:
-        """Returns whether a present or former member of the cluster with the topology `document` has made the backup. The
-        method recognises the members by their node ids, with which the names of the backup's snapshots end.
-        """
+        """Returns whether a present or former member of this cluster has made the backup, by the ids in its snapshots' names."""
         nodes = {node.hex() for node in document.former_ids.union(member.id for member in document.members)}
         return any(each.removesuffix(UNFINISHED).rpartition("-")[2] in nodes for each in self.snapshots)
 
 
 def is_date(wall_ms: int) -> bool:
-    """Returns whether `wall_ms`, in milliseconds since 1970, is positive and small enough to be shown as a date in every time
-    zone.
-    """
+    """Returns whether `wall_ms` is positive, and small enough to be shown as a date in every time zone."""
     return 0 < wall_ms < _DATES_END_MS
 
 
 def partial_state(document: Document, present: Collection[NodeId]) -> State:
-    """Returns the state of a backup that has the snapshots of only the `present` members: PARTIAL if it may lack an
-    acknowledged write, and otherwise ALL_WRITES.
-    """
+    """Returns the state of a backup that has the snapshots of only the `present` members."""
     return State.PARTIAL if slots_at_risk(document, present) else State.ALL_WRITES
 
 
@@ -95,11 +89,7 @@ def _described(path: Path) -> SavedBackup:
 
 
 def _ended_ms(snapshot: Snapshot) -> int:
-    """Returns the wall-clock time at which a snapshot was finished, as the snapshot's manifest has it.
-
-    Releases up to 0.7.0 do not record that time. The result is then the modification time of the manifest's file, or the
-    start of the backup if that is later.
-    """
+    """Returns when a snapshot was finished. For releases up to 0.7.0, it estimates that from the time of the manifest's file."""
     if is_date(snapshot.manifest.ended_ms):
         return snapshot.manifest.ended_ms
     began = datetime.strptime(snapshot.manifest.backup, NAME_FORMAT).replace(tzinfo=UTC)

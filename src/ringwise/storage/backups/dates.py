@@ -16,23 +16,17 @@ def name_at(moment: datetime) -> str:
 
 
 def is_future_name(name: str) -> bool:
-    """Returns whether a backup's name, which is the time at which the backup began, lies in the future by this machine's
-    clock. A lead of up to SKEW_MS_MAX is tolerated.
-    """
+    """Returns whether a backup's name is more than SKEW_MS_MAX ahead of this machine's clock."""
     return name > name_at(datetime.now(UTC) + timedelta(milliseconds=SKEW_MS_MAX))
 
 
 def recency(name: str) -> tuple[bool, str]:
-    """Returns a sort key for the name of a backup, which puts the newest backup last. Backups that are dated in the future
-    sort before all others, because a wrong clock has named them.
-    """
+    """Returns a sort key that puts the newest backup last. One in the future comes first, since a wrong clock has named it."""
     return not is_future_name(name), name
 
 
 def future_warnings(names: Iterable[str]) -> list[str]:
-    """Returns a list with one warning if any of the backups with these names is dated in the future. Otherwise returns an
-    empty list.
-    """
+    """Returns one warning if any of these backups is dated in the future, and otherwise none."""
     names = sorted(filter(is_future_name, names))
     if not names:
         return []

@@ -29,23 +29,15 @@ _TABLE = ".sst"
 
 
 def is_large(name: str) -> bool:
-    """Returns whether the file with this name in a snapshot is a data file of a storage engine: an SSTable, or a file of the
-    B-tree engine. A restore may fetch such files only when it needs them. All other files of a snapshot are small, and are
-    fetched at the start.
-    """
+    """Returns whether a file of a snapshot is an SSTable or belongs to the B-tree. A restore fetches these only when needed."""
     return name.endswith(_TABLE) or name.startswith(f"{BTREE_DIRECTORY}/")
 
 
 class EngineFiles:
-    """Knows the files of the storage engines, RocksDB and a B-tree, in one node's snapshot of a backup. An instance can be
-    sent to another process.
-    """
+    """The files of the engines in one snapshot. An instance can be sent to another process."""
 
     def __init__(self, snapshot: Path, remote_sizes: Mapping[Path, int]) -> None:
-        """Reads RocksDB's manifest, and raises BackupUnusable if an SSTable is missing or has a wrong size.
-
-        `remote_sizes` has the size of each file of the snapshot that is not on this machine yet.
-        """
+        """Raises BackupUnusable if an SSTable is missing or has a wrong size. `remote_sizes` has the files that are elsewhere."""
         self._snapshot = snapshot
         try:
             self._manifest = manifest_in(snapshot / LSM_DIRECTORY)
@@ -71,7 +63,7 @@ class EngineFiles:
         return [*self._always, *map(self._path_of, self._tables), *self._btree]
 
     def needed_for(self, sections: Collection[bytes]) -> set[Path]:
-        """Returns the files that are needed to read these sections. A section is the rows of one bucket in one slot."""
+        """Returns the files that are needed to read these sections."""
         of_lsm = [each for each in sections if not is_btree_row(bucket_of(each))]
         tables = self._overlapping(_OWN_KEYS, _OWN_KEYS * 2)
         if of_lsm:
@@ -81,9 +73,7 @@ class EngineFiles:
 
     @contextmanager
     def opened(self, paths: Collection[Path]) -> Iterator[Engine]:
-        """Opens a read-only engine on only these files of the snapshot, and yields it for the duration of the `with` block.
-        `paths` is a result of `needed_for`. Raises StorageError and OSError.
-        """
+        """Provides a read-only engine on only these files, which `needed_for` has returned. Raises StorageError and OSError."""
         with TemporaryDirectory(prefix="ringwise-") as name:
             directory = Path(name)
             for path in paths:
@@ -120,9 +110,6 @@ def _number_of(table: Table) -> int:
 
 
 def _open(directory: Path) -> Engine:
-    """Opens the storage engines in a snapshot's directory for reading. These are RocksDB and, if the directory has its files,
-    the B-tree engine.
-    """
     if (directory / BTREE_DIRECTORY).exists():
         return open_to_read(directory)
     engine = LsmEngine(directory / LSM_DIRECTORY, BLOCK_CACHE_BYTES, read_only=True)

@@ -25,12 +25,7 @@ class RemoteFile(NamedTuple):
 
 
 class FetchedFiles:
-    """Downloads the remote files of a backup to their local paths while a restore needs them, and deletes them again. Paths
-    that are not in `remote` are ignored. Any thread may use this object.
-
-    A *task* restores one part of the backup. It *holds* the files that it is reading. The *room* is the disk space,
-    `room_bytes`, that the downloaded files may take.
-    """
+    """The `remote` files of one restore, which may take `room_bytes` here. Other paths are ignored. Any thread may use it."""
 
     def __init__(self, remote: Mapping[Path, RemoteFile], room_bytes: int) -> None:
         self._remote = remote
@@ -42,20 +37,16 @@ class FetchedFiles:
         self._is_stopped = False
 
     def expect(self, task: int, paths: Iterable[Path]) -> None:
-        """Notes that the task with the number `task` will need these files. The caller has to number the tasks in the order
-        in which they will begin, and to call this method in that order.
-        """
+        """Notes that a task will need these files. Number the tasks, and call this method, in the order in which they begin."""
         with self._changed:
             for path in filter(self._remote.__contains__, paths):
                 self._uses[path].append(task)
 
     @contextmanager
     def held(self, paths: Iterable[Path], task: int | None = None) -> Iterator[None]:
-        """Reserves room for these files, and keeps them from being deleted during the `with` block. The caller still has to
-        `fetch` them. The call may first wait until other tasks leave room.
+        """Waits for room for these files, and keeps them during the block, in which the caller has to `fetch` them.
 
-        `task` is the number with which the caller has passed these files to `expect`. After the block, each of the files is
-        deleted unless another task holds it or will need it.
+        `task` is the number given to `expect`. Afterwards, each file is deleted unless another task holds it or will need it.
         """
         wanted = set(filter(self._remote.__contains__, paths))
         with self._changed:
@@ -77,9 +68,7 @@ class FetchedFiles:
                 self._changed.notify_all()
 
     def fetch(self, path: Path) -> None:
-        """Downloads a file that the caller holds, unless the file is here already. Raises OSError, and any error of the
-        file's `RemoteFile.pieces`.
-        """
+        """Downloads a file that the caller holds, unless it is here already. Raises OSError, and the errors of its `pieces`."""
         if path not in self._remote:
             return
         with self._kept[path]:
@@ -97,15 +86,11 @@ class FetchedFiles:
                 raise
 
     def stop(self) -> None:
-        """Aborts all downloads: each `fetch` raises InterruptedError when it gets its next bytes. Waiting for the downloads
-        is no option, since one file may take hours.
-        """
+        """Makes each `fetch` raise InterruptedError when it gets its next bytes, because one file may take hours."""
         self._is_stopped = True
 
     def _make_room(self, wanted: Collection[Path]) -> bool:
-        """Deletes files that no task holds, until the `wanted` files fit into the room. The files that are needed latest go
-        first. Returns whether the wanted files fit, or are all held already.
-        """
+        """Deletes files that no task holds until the `wanted` ones fit. Returns whether they fit, or are all held already."""
         excess_bytes = sum(self._remote[path].size for path in {*self._kept, *wanted}) - self._room_bytes
         spare = [path for path in self._kept if not self._holders[path] and path not in wanted]
         spare.sort(key=lambda path: min(self._uses[path], default=inf))

@@ -56,10 +56,7 @@ class FlushedBucket(msgspec.Struct, frozen=True):
 
 
 class FlushNote(msgspec.Struct, frozen=True):
-    """A *note*, which names the buckets that one *flush*, such as a FLUSHDB or the drop of a bucket, has emptied.
-
-    The flush lies between two successive topology documents of a node. A node that was away skips several epochs.
-    """
+    """The buckets that were emptied or dropped between two successive documents of a node, which may be epochs apart."""
 
     node: NodeId
     before: int
@@ -88,19 +85,14 @@ class FlushNote(msgspec.Struct, frozen=True):
 
 
 def write_note(directory: Path, note: FlushNote) -> None:
-    """Writes a `FlushNote`, the description of emptied buckets, into its file in the directory, without an fsync. Raises
-    OSError.
-    """
+    """Writes a note into its file in the directory, without a sync. Raises OSError."""
     (directory / note.file_name).write_bytes(with_checksum(msgspec.msgpack.encode(note)))
 
 
 def load_notes(directory: Path, node: NodeId) -> list[tuple[FlushNote, Path]]:
-    """Reads this node's *notes*, the files that describe which buckets were emptied, from the directory and its
-    subdirectories.
+    """Returns this node's notes in and below `directory`, oldest first, each with the directory that has it. Raises OSError.
 
-    Returns each note with the directory that has it, oldest first. The function deletes damaged notes and the notes of other
-    nodes. It also deletes subdirectories without a note, which a crash has left, once their writers have ended.
-    Raises OSError.
+    It deletes damaged notes, those of other nodes, and subdirectories without a note once their writers have ended.
     """
     found = []
     for path in [*directory.glob(f"*{_NOTE}"), *directory.glob(f"*/*{_NOTE}")]:
@@ -117,13 +109,10 @@ def load_notes(directory: Path, node: NodeId) -> list[tuple[FlushNote, Path]]:
 
 
 def least_needed(notes: list[FlushNote], pinned: Container[int] = ()) -> FlushNote:
-    """Chooses which *note* to discard when there are too many. A note describes the saved rows of one FLUSHDB or the like.
+    """Chooses the note to discard from `notes`, which ascend by epoch: never the last NEWEST_KEPT, and a `pinned` one last.
 
-    It chooses the note with the least weight. The weight is the size of the saved rows, halved once for each note that names
-    the same buckets. So a test suite that empties one bucket often, or many small buckets, displaces only its own notes.
-
-    The last NEWEST_KEPT notes are never chosen. A note whose epoch is in `pinned` is chosen only if no other note can be.
-    `notes` have to be in the order of their epochs.
+    It is the one with the fewest saved bytes, halved for each note that names the same buckets. So a test suite that empties one
+    bucket often, or many small buckets, displaces only its own notes.
     """
     names = [tuple([each.label for each in note.buckets]) for note in notes]
     counts = Counter(names)
@@ -132,10 +121,9 @@ def least_needed(notes: list[FlushNote], pinned: Container[int] = ()) -> FlushNo
 
 
 def vote_rows(engine: Engines) -> Pairs:
-    """Returns the rows that store this node's Paxos votes on updates of groups of keys (R12). Raises ReadFailed.
+    """Returns the rows with this node's Paxos votes on steps (R12). Raises ReadFailed.
 
-    Call it in a job of `Store.checkpoint`, during which the memtable is not flushed. A vote can move from one row to another,
-    so a flush during the scan could make the scan miss that vote.
+    Call it in a job of `Store.checkpoint`. A vote can move between rows, so a flush during the scan could hide it.
     """
     slot = slot_of(STEPS).to_bytes(2)
     pages = _pages(engine, *(slot + each for each in range_of(HINTS.prefix)))
@@ -143,11 +131,9 @@ def vote_rows(engine: Engines) -> Pairs:
 
 
 def copy_rows(engine: Engines, prefixes: Collection[bytes], votes: Pairs, snapshot: Path) -> Generator[None]:
-    """Writes a snapshot of the buckets with these prefixes into the directory `snapshot`.
+    """Writes these buckets, their late writes (core/local/late_writes.py) and the `votes` into the directory `snapshot`.
 
-    The snapshot also gets `votes`, the rows with this node's Paxos votes, and the buckets' *late writes*. A late write was
-    acknowledged without Paxos although its key had become linearizable, and is stored apart from that key. The function
-    yields now and then, so that the caller can pause. Raises StorageError, RecordDamaged and OSError.
+    It yields now and then, so that the caller can pause. Raises StorageError, RecordDamaged and OSError.
     """
     with closing(SnapshotWriter(snapshot)) as copy:
         btree_bytes = 0
@@ -166,11 +152,7 @@ def copy_rows(engine: Engines, prefixes: Collection[bytes], votes: Pairs, snapsh
 
 
 def _rows_of(engine: Engines, prefixes: Collection[bytes]) -> Iterator[Pairs]:
-    """Yields the rows of the buckets with these prefixes, as lists of (key, value) in ascending order. A list may be empty.
-
-    The rows include the buckets' *late writes*. A late write was acknowledged without Paxos although its key had become
-    linearizable, and is stored among the hints. Raises ReadFailed.
-    """
+    """Yields the rows and the late writes of these buckets, in ascending lists that may be empty. Raises ReadFailed."""
     wanted = [range_of(each) for each in sorted({*prefixes, HINTS.prefix})]
     run = Pairs()
     read = 0

@@ -33,9 +33,7 @@ _LENGTH_BYTES = 4
 
 
 def joined(copies: Iterable[bytes]) -> bytes:
-    """Merges copies of one key's record as replicas do, and returns the result, or b"" if there are no copies. The special
-    rules for linearizable keys are not applied. Raises PageUnreadable and OSError.
-    """
+    """Merges copies of a record, without the rules for linearizable keys. None give b"". Raises PageUnreadable and OSError."""
     present = list(filter(None, copies))
     if IndexedCollection not in map(type, present):
         return reduce(versions.merge, dict.fromkeys(present), b"")
@@ -43,16 +41,12 @@ def joined(copies: Iterable[bytes]) -> bytes:
 
 
 def _changes_in(record: bytes) -> int:
-    """Returns how many writes the version vector of a large collection covers, including those that came out of order.
-    Returns 0 for any other record.
-    """
+    """Returns how many writes a large collection has seen, or 0 for any other record."""
     return sum(record.vector.values()) + len(record.cloud) if isinstance(record, IndexedCollection) else 0
 
 
 def _join(state: bytes, other: bytes) -> bytes:
-    """Merges two copies of a key's record, and returns the result. A large collection is merged one part at a time. The
-    changed pages of its B-trees move to a temporary file when they take too much memory.
-    """
+    """Merges two copies, a large collection part by part. Changed pages move to a temporary file when memory runs short."""
     if is_behind(state, other):
         return other
     for part in chunks_of_join(state, other):
@@ -65,9 +59,7 @@ def _join(state: bytes, other: bytes) -> bytes:
 
 
 class _Scratch(Snapshot):
-    """Loads the B-tree pages of a large collection during a merge. Unchanged pages come from one copy of the collection in
-    the backup, and changed pages from a temporary file.
-    """
+    """Loads unchanged pages from one copy in the backup, and changed pages from a temporary file."""
 
     def __init__(self, copy: Snapshot) -> None:
         super().__init__()
@@ -82,9 +74,7 @@ class _Scratch(Snapshot):
         return decode_page(self._file.read(int.from_bytes(self._file.read(_LENGTH_BYTES))))
 
     def store_below(self, page: Page) -> Page:
-        """Writes all descendants of `page` that are in memory to the temporary file. Returns an equal page that refers to its
-        children instead of holding them.
-        """
+        """Writes the pages in memory below `page` to the file, and returns an equal page that only refers to its children."""
         if not isinstance(page, Branch):
             return page
         return Branch(page.keys, list(map(self._store, page.children)), page.counts, page.height)

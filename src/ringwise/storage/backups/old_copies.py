@@ -50,18 +50,10 @@ class _Rows:
 
 
 class OpenSnapshot(_Rows):
-    """This node's verified snapshot of the buckets that one FLUSHDB, FLUSHALL or drop has emptied.
-
-    A *section* is the rows of one bucket in one slot. A *table of contents* has a hash of each section. Any thread may read
-    the snapshot. After `give_up`, a read raises ReadFailed.
-    """
+    """This node's verified snapshot of the buckets of one flush. Any thread may read it, until `give_up` makes reads fail."""
 
     def __init__(self, engine: Engine, all_contents: bytes, prefixes: Collection[bytes]) -> None:
-        """Wraps `engine`, which has the snapshot's rows, and extracts the table of contents of the emptied buckets and the
-        hints.
-
-        `all_contents` is the table of contents of the whole engine. `prefixes` are the key prefixes of the emptied buckets.
-        """
+        """`all_contents` is the table of contents of the whole engine, and `prefixes` are those of the emptied buckets."""
         super().__init__()
         self.all_contents = all_contents
         wanted = {*prefixes, HINTS.prefix}
@@ -80,11 +72,7 @@ class OpenSnapshot(_Rows):
             return self._open_engine().get_many(keys)
 
     def read(self, sections: Sequence[bytes], start: bytes, bytes_max: int) -> tuple[RowBatch, bytes]:
-        """Returns about `bytes_max` of the rows of these sections from the storage key `start` on, and the `start` for the
-        next call.
-
-        The sections must ascend. The returned key is b"" after the last row.
-        """
+        """Returns about `bytes_max` of the ascending `sections` from the key `start` on, and the next `start` or b""."""
         batch = RowBatch()
         room_bytes = bytes_max
         for section in sections:
@@ -141,9 +129,7 @@ class _FetchedRows(_Rows):
 
 
 class _Reader(BackupReader):
-    """Reads the snapshots of the cluster's members as one backup, and raises NotFetched if it needs a section that this node
-    has not fetched yet. A *section* is the rows of one bucket in one slot.
-    """
+    """Reads the members' snapshots as one backup, and raises NotFetched if it needs a section that is not fetched yet."""
 
     def __init__(self, backup: Backup, fetched: Mapping[NodeId, _FetchedRows]) -> None:
         super().__init__(backup)
@@ -170,10 +156,7 @@ class _Reader(BackupReader):
 
 
 class _Copy(Snapshot):
-    """The snapshot of one member, for the reader. It has the newest topology from before the flush.
-
-    So the rows of a member that was away, and had an older topology, count as those of an earlier owner.
-    """
+    """A member's snapshot with the newest topology from before the flush. So one that was away counts as an earlier owner."""
 
     def __init__(self, node: NodeId, document: Document, contents: bytes, rows: _Rows) -> None:
         self.path = Path("its snapshot")
@@ -186,17 +169,13 @@ class _Copy(Snapshot):
 
 
 class MergedCopies:
-    """Merges the snapshots that the cluster's members keep of an emptied bucket, for one request of `ringwise undo`.
-
-    It implements `OldCopies` of core/undo/restorer.py. A *section* is the rows of one bucket in one slot. The methods raise
-    StorageError and sqlite3.Error.
-    """
+    """The implementation of `OldCopies` of core/undo/restorer.py. The methods raise StorageError and sqlite3.Error."""
 
     _database: sqlite3.Connection
     _reader: _Reader
 
     def __init__(self, order: Order, me: NodeId, own: OpenSnapshot | None) -> None:
-        """Keeps its arguments. `order` is the request, and `own` is this node's snapshot, or None if the node has none open."""
+        """`own` is this node's snapshot, or None if the node has none open."""
         self._order = order
         self._me = me
         self._own = own
@@ -224,10 +203,7 @@ class MergedCopies:
         self._reader = _Reader(Backup([*self._copies.values()]), self._fetched)
 
     def lacking(self, slots: Sequence[int]) -> dict[NodeId, list[bytes]]:
-        """Returns the sections that have to be fetched to merge these slots, by the member that has them.
-
-        Until `records` has run for the first time, the result also has all sections with hints of the other members.
-        """
+        """Returns the sections to fetch for these slots, by member. Until `records` has first run, all hints are among them."""
         lacking = self._reader.lacking(slots, {self._order.prefix})
         for donor in self._fetched if self._unsettled is None else ():
             hints = (each for each in self._copies[donor].sections(EVERY_SLOT) if bucket_of(each) == HINTS.prefix)

@@ -80,19 +80,17 @@ OpenEngine: TypeAlias = Callable[[NodeId], AbstractContextManager[Engine]]
 
 
 class Section(NamedTuple):
-    """Describes one copy of a section, which is the rows of one bucket in one slot: its hash, and the nodes that have it."""
+    """One copy of a section: its hash, and the nodes that have it."""
 
     hash: int
     nodes: list[NodeId]  # All these have an equal copy.
 
 
 class Unsettled(NamedTuple):
-    """Has the writes that the snapshots keep among their hints, because they have not reached the records of their keys yet.
+    """The writes that the snapshots keep among their hints, because they have not reached the records of their keys yet.
 
-    A late write is an ordinary write that a node has acknowledged without knowing that its key is linearizable. A pending
-    change is one that owners have accepted in Paxos, and may not have applied. Both lists are sorted by storage key.
-
-    The hints also have the eviction marks, which tell whether a snapshot that lacks a cached key may have evicted it.
+    A *late* write is an ordinary one that a node acknowledged without knowing that its key is linearizable. A *pending* change
+    was accepted in Paxos, but may not be applied. Both lists are sorted by storage key.
     """
 
     late: list[StoredRow]  # of linearizable keys (V10)
@@ -101,10 +99,9 @@ class Unsettled(NamedTuple):
 
 
 def records_in(backup: Backup, buckets: Container[bytes] | None = None) -> Iterator[tuple[int, bytes, bytes]]:
-    """Yields (slot, row key, merged record) for each key in a backup. `buckets` has the row key prefixes of the wanted
-    buckets. By default, all buckets that existed at the time of the backup are wanted.
+    """Yields (slot, row key, merged record) for each key in the buckets with these prefixes, by default in all buckets.
 
-    The record of a large collection reads its members from the backup's files, so it is usable only until the iteration ends.
+    A large collection reads its pages from the backup's files, so it is usable only until the iteration ends.
     """
     with closing(BackupReader(backup)) as reader:
         yield from reader.records(reader.unsettled(), EVERY_SLOT, buckets)
@@ -113,11 +110,9 @@ def records_in(backup: Backup, buckets: Container[bytes] | None = None) -> Itera
 def sources_of(
     backup: Backup, slots: Sequence[int], buckets: Container[bytes], avoided: Container[NodeId] = ()
 ) -> dict[NodeId, dict[bytes, Section]]:
-    """Chooses from which node's snapshot to read each section (the rows of one bucket in one slot). Returns the sections by
-    node.
+    """Returns the sections of these ascending slots that are to be read from each node's snapshot, each distinct copy once.
 
-    Each distinct copy of a section is read once. An `avoided` snapshot is chosen only if no other snapshot has an equal copy.
-    The `slots` must ascend.
+    An `avoided` snapshot is chosen only if no other has an equal copy.
     """
     ranges = _ranges_of(slots)
     equal: defaultdict[tuple[bytes, int], list[NodeId]] = defaultdict(list)  # by section and hash
@@ -133,12 +128,9 @@ def sources_of(
 
 
 def unsettled_in(backup: Backup, hints: Iterable[Hint], record_of: Callable[[Unsettled, bytes], bytes]) -> Unsettled:
-    """Returns the writes in a backup that have not reached the records of their keys yet. The nodes keep such writes among
-    their `hints`.
+    """Returns the unsettled writes among a backup's `hints`.
 
-    There are two kinds: ordinary writes to keys that have become linearizable, and changes that owners have accepted in
-    Paxos. The changes of a transaction count only if it has committed. To find that out, the function calls `record_of`,
-    which returns the backup's merged record of a row key, or b"".
+    A transaction's changes count only if it has committed. To tell, `record_of` returns a row key's merged record, or b"".
     """
     topology = Topology()
     topology.install(backup.document)
@@ -166,11 +158,7 @@ def unsettled_in(backup: Backup, hints: Iterable[Hint], record_of: Callable[[Uns
 
 
 def _commits(changes: list[bytes], live: Collection[bytes], record_of: Callable[[bytes], bytes]) -> set[bytes]:
-    """Finds the committed transactions among those whose prepared changes are in `changes` (R17). Each transaction has a key
-    that stores whether it commits. The result has the row keys of those keys for the committed transactions.
-
-    `live` has the row key prefixes of the backup's buckets. `record_of` returns the backup's record of a row key.
-    """
+    """Returns the row keys of the decisions of those transactions among `changes` that have committed (R17)."""
     commits = set()
     for intent in dict.fromkeys(filter(None, map(intent_in, changes))):
         decision = record_of(intent.row_key)
@@ -185,21 +173,12 @@ def _commits(changes: list[bytes], live: Collection[bytes], record_of: Callable[
 
 
 class BackupReader:
-    """Reads the snapshots of a backup, one for each node, and merges their copies into one record for each key. It keeps the
-    snapshots' storage engines open. The methods raise StorageError, PageUnreadable and OSError.
-
-    A *storage key* is a slot followed by a row key. A *run* is a short list of (storage key, record) pairs, sorted by key. A
-    *section* is the rows of one bucket in one slot. The *unsettled* writes are those that nodes keep among their hints
-    because they have not reached the records of their keys yet. `Unsettled` has two lists of them: ordinary writes to
-    linearizable keys, and changes accepted in Paxos.
-    """
+    """Merges the snapshots of a backup, and keeps their engines open. Methods raise StorageError, PageUnreadable and OSError."""
 
     def __init__(self, backup: Backup, open_engine: OpenEngine | None = None) -> None:
-        """Sets up the reader. The reader needs the hash of each section, which a snapshot of release 0.5.0 or earlier lacks.
-        Such a snapshot is read whole now to compute the hashes, unless that was done before.
+        """A snapshot of release 0.5.0 or earlier lacks a table of contents, and is read whole now to compute one.
 
-        `open_engine` gets a node's id, and opens that node's snapshot when it is first needed. By default, a snapshot is
-        opened with all its files.
+        `open_engine` opens a node's snapshot when it is first needed. By default, it is opened with all its files.
         """
         self._backup = backup
         self._snapshots = backup.snapshots
@@ -221,9 +200,7 @@ class BackupReader:
         self._opened.close()
 
     def take_damage(self) -> dict[NodeId, str]:
-        """Returns a description of the damage that reads have found since the last call, for each node whose snapshot is
-        damaged.
-        """
+        """Returns a description of the damage that reads have found since the last call, by the node of each damaged snapshot."""
         damage = self._damage
         self._damage = {}
         for node, engine in self._engines.items():
@@ -258,9 +235,7 @@ class BackupReader:
         buckets: Container[bytes] | None = None,
         avoided: Container[NodeId] = (),
     ) -> Iterator[tuple[int, bytes, bytes]]:
-        """Yields (slot, row key, merged record) for each key in these slots. The slots must ascend. The method `runs`
-        describes `buckets` and `avoided`.
-        """
+        """Yields the rows of `runs` as (slot, row key, merged record)."""
         for key, record in chain.from_iterable(self.runs(unsettled, slots, buckets, avoided)):
             yield *split_storage_key(key), record
 
@@ -271,11 +246,9 @@ class BackupReader:
         buckets: Container[bytes] | None = None,
         avoided: Container[NodeId] = (),
     ) -> Iterator[Run]:
-        """Yields runs that together have the merged record of each key in these slots. The records include the `unsettled`
-        writes. The slots must ascend.
+        """Yields short sorted lists with the merged record of each key in these ascending slots, with the `unsettled` writes.
 
-        `buckets` has the row key prefixes of the wanted buckets. By default, all buckets of the backup are wanted. The
-        snapshot of an `avoided` node is read only for the sections of which no other snapshot has an equal copy.
+        `buckets` has the wanted prefixes, by default all. An `avoided` snapshot is read only where no other has an equal copy.
         """
         wanted = self._live if buckets is None else buckets
         for some in _divided(slots):
@@ -287,11 +260,9 @@ class BackupReader:
                 yield self._merged_run(runs, sources, unsettled.marks)
 
     def _checked_runs(self, node: NodeId, sections: Mapping[bytes, Section]) -> Iterator[Run]:
-        """Yields runs with the rows that the snapshot of `node` has in these sections, and checks the rows against the
-        sections' hashes.
+        """Yields the rows that the snapshot of `node` has in these sections, and checks them against the sections' hashes.
 
-        If the snapshot is damaged, the method records that for `take_damage`, and raises BackupUnusable. Missing rows are
-        noticed only after the last run.
+        It notes damage for `take_damage`, and raises BackupUnusable. Missing rows are noticed only after the last run.
         """
         snapshot = self._snapshots[node]
         slots = range(int.from_bytes(min(sections)[:2]), int.from_bytes(max(sections)[:2]) + 1)
@@ -312,11 +283,7 @@ class BackupReader:
     def _merged_run(
         self, runs: Mapping[NodeId, Run], sources: Mapping[NodeId, Mapping[bytes, Section]], marks: Mapping[bytes, int]
     ) -> Run:
-        """Merges the runs that several sources have for one range of keys into a single run, with one record for each key.
-
-        A source is a node's snapshot, or one of the two lists of `Unsettled`. Most rows have equal copies, and are passed on
-        as they are.
-        """
+        """Merges the runs of several sources for one range of keys. Most rows have equal copies, and pass unchanged."""
         rows = list(chain.from_iterable(runs.values()))
         records = dict(rows)
         to_merge = {key for source in (_LATE, _PENDING) for key, _ in runs.get(source, ())}
@@ -342,10 +309,7 @@ class BackupReader:
         sources: Mapping[NodeId, Mapping[bytes, Section]],
         mark: int,
     ) -> bytes:
-        """Returns the merged record of one storage key, or b"" if the key is to be left out.
-
-        `found` has (source, stored row) pairs, where a source is a node's snapshot or one of the two lists of `Unsettled`.
-        """
+        """Merges the (source, stored row) pairs in `found` into one key's record. Returns b"" if the key is to be left out."""
         copies = {}
         for source, stored in found:
             if source not in (_LATE, _PENDING):
@@ -364,12 +328,10 @@ class BackupReader:
         changes: list[bytes],
         mark: int,
     ) -> bytes:
-        """Merges the nodes' `copies` of a key with the key's unsettled writes, and returns the record. `late` has the
-        ordinary writes among those, and `changes` has the changes accepted in Paxos.
+        """Merges the nodes' `copies` of a key with its `late` writes and its pending `changes`.
 
-        Returns b"" if the key is to be left out. That happens to an ordinary key of a `memory` bucket if a majority of its
-        owners in some data centre lacks the key, and no copy is above the bucket's eviction `mark`. Those owners may have
-        evicted a later value (S7).
+        Returns b"" for an evictable key that a majority of its owners in some data centre lacks, if no copy is above the bucket's
+        eviction `mark`. Those owners may have evicted a later value (S7).
         """
         topology = self._topology
         is_cached = is_memory_row(row_key) and all(map(is_evictable, copies.values()))
@@ -384,9 +346,7 @@ class BackupReader:
 
 
 def _runs_between(engine: Engine, start: bytes, end: bytes) -> Iterator[Run]:
-    """Yields the (storage key, record) pairs that the engine has from `start` on and below `end`, in short sorted lists.
-    Skips the entries that are B-tree pages of large collections. Raises ReadFailed.
-    """
+    """Yields the engine's rows with start <= key < end, without pages, in short sorted lists. Raises ReadFailed."""
     limit = RUN_ROWS
     while start < end and (run := engine.scan(start, end, limit)):
         start = max(start, run[-1][0]) + b"\0"
@@ -398,20 +358,16 @@ def _runs_between(engine: Engine, start: bytes, end: bytes) -> Iterator[Run]:
 
 
 def _depends_on_owners(key: bytes, stored: bytes) -> bool:
-    """Returns whether merging the nodes' copies of a row has to take into account which nodes have the row, even if all
-    copies are equal. There are three such cases.
+    """Returns whether the merge of a row depends on which nodes have it, even if all copies are equal.
 
-    Other nodes may have evicted a key of a `memory` bucket (S7). The copies of a record that needs settling
-    have to be counted (V10). The record of a large collection only refers to its members, which have to be read from
-    the snapshot of a node that has the record.
+    Other nodes may have evicted a key of a `memory` bucket (S7). The copies of a record that needs settling have to be counted
+    (V10). The pages of a head have to be read from the snapshot of a node that has it.
     """
     return is_memory_row(key[_PREFIX]) or needs_settling(stored) or is_head(stored)
 
 
 def _hash_of(run: Run) -> int:
-    """Returns the XOR of the hashes of these (storage key, record) pairs. A snapshot's manifest has hashes of the same kind
-    to compare with (integrity/contents.py). Raises RecordDamaged if a record fails its checksum.
-    """
+    """Returns the XOR of the rows' hashes, as a table of contents has it. Raises RecordDamaged if a record fails its checksum."""
     records = list(map(_record_in, run))
     row_keys = list(map(_record_in, rows_in(list(map(_key_in, run)))))
     if not (are_simple(records) and have_own_checksums(records)):
@@ -422,9 +378,7 @@ def _hash_of(run: Run) -> int:
 
 
 def _side_by_side(sources: Mapping[NodeId, Iterator[Run]]) -> Iterator[dict[NodeId, Run]]:
-    """Reads several sorted streams of rows in parallel, one range of keys after another. For each range, yields a dict from
-    each source to its rows in that range. Sources without rows in the range are left out.
-    """
+    """Yields, for one range of keys after another, the rows that each sorted source has in it, if it has any."""
     heads: dict[NodeId, Run] = {source: [] for source in sources}
     while True:
         heads = {
@@ -457,13 +411,7 @@ def _run_of(rows: list[StoredRow], slots: Sequence[int], buckets: Container[byte
 
 
 def _pending_rows(changes: list[bytes], commits: Container[bytes]) -> list[StoredRow]:
-    """Decodes `changes`, which owners have accepted in Paxos but may not have applied. Returns the changed rows, sorted by
-    storage key.
-
-    A transaction's changes name the row key that stores whether the transaction commits. They count only if that row key is
-    in `commits` (R17). A change that stores a copy of a large collection is left out, because the copy's members were sent
-    separately, and no snapshot has them (V11).
-    """
+    """Returns the sorted rows of accepted `changes`. Those of a transaction count only if its decision is in `commits` (R17)."""
     due = (each for each in changes if (intent := intent_in(each)) is None or intent.row_key in commits)
     return sorted(
         (storage_key(slot, row_key), slot, row_key, change)
@@ -477,10 +425,9 @@ def _pending_rows(changes: list[bytes], commits: Container[bytes]) -> list[Store
 def merge_copies(
     copies: Mapping[NodeId, bytes], replicas: Replicas, present: Collection[NodeId], late: Collection[bytes] = ()
 ) -> bytes:
-    """Merges the nodes' copies of a key into one record that has every acknowledged write.
+    """Merges the nodes' copies of a key and its `late` writes (V10) into one record that has every acknowledged write.
 
-    `late` has the ordinary writes that were acknowledged although the key had become linearizable (V10). `replicas` has the
-    owners of the key when the backup was made, and `present` the nodes that have a snapshot.
+    `replicas` has the key's owners at the time of the backup, and `present` has the nodes with a snapshot.
     """
     if not any(map(is_linearizable, copies.values())):
         return joined((*copies.values(), *late))

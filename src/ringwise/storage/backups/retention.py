@@ -23,12 +23,9 @@ class Keep(NamedTuple):
 
 
 def outdated(backups: Iterable[SavedBackup], newest: str, keep: Keep) -> list[SavedBackup]:
-    """Returns the backups that are too old for the retention rule `keep`, the oldest first. Incomplete backups are counted
-    separately, so they never displace complete ones.
+    """Returns the backups that are too old for `keep`, the oldest first. `newest` names the backup that was just made.
 
-    `newest` names the backup that was just made. A name begins with the backup's time. Backups with later names stay, and do
-    not count toward `keep`. Such a backup either ran at the same time, or some clock is wrong. If this machine's clock is
-    behind, such a backup may really be the newest.
+    Backups with later names stay, and do not count: they ran at the same time, or some clock is wrong, perhaps this one.
     """
     earlier = sorted(each for each in backups if each.name <= newest)
 
@@ -50,11 +47,9 @@ def outdated(backups: Iterable[SavedBackup], newest: str, keep: Keep) -> list[Sa
 
 
 def prune(directory: Path, document: Document, newest: str, keep: Keep, warn: Callable[[str], None]) -> list[str]:
-    """Removes the backups in `directory` that are too old for the retention rule `keep`, and returns their names.
+    """Removes this cluster's backups that are `outdated`, and returns their names. Raises BackupUnusable and OSError.
 
-    `newest` names the backup that was just made. Only backups of the cluster that the topology `document` describes are
-    counted or removed. An unreadable backup stays and does not count, because it may be intact, and may be the only backup of
-    its day. Raises BackupUnusable and OSError.
+    An unreadable backup stays and does not count, because it may be intact, and may be the only backup of its day.
     """
     check_backups(directory)
     catalog = catalog_of(directory)
@@ -71,10 +66,7 @@ def prune(directory: Path, document: Document, newest: str, keep: Keep, warn: Ca
 
 
 def _daily(names: Sequence[str], days: int) -> list[str]:
-    """Returns one backup name for each of the latest `days` days that have a backup. Each name begins with its date.
-
-    Of several names with the same date, the one that comes last in `names` is chosen.
-    """
+    """Returns, for each of the latest `days` days that have a backup, that day's backup which comes last in `names`."""
     by_day = {_day_of(name): name for name in names}
     return sorted(by_day.values(), reverse=True)[:days]
 

@@ -27,11 +27,7 @@ class SnapshotFile(NamedTuple):
 
 
 def files_in(snapshot: Path) -> list[Path]:
-    """Returns the files of a snapshot directory in the order in which to copy them.
-
-    The storage engines' files come before the manifest, the file that describes the snapshot. So a copy that has the manifest
-    also has all data.
-    """
+    """Returns a snapshot's files in the order in which to copy them: the manifest last, so that a copy with it is whole."""
     return sorted(filter(Path.is_file, snapshot.rglob("*")), key=lambda path: (path.parent == snapshot, path))
 
 
@@ -72,10 +68,9 @@ def checked(file: SnapshotFile, pieces: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def copy_file(file: SnapshotFile, pieces: Iterable[bytes], snapshot: Path, previous: Path | None) -> None:
-    """Writes a file with the content `pieces` into the directory `snapshot`, and checks the file's digest.
+    """Writes `pieces` as a file of `snapshot`, and checks their digest. Raises OSError and BackupUnusable.
 
-    If the earlier snapshot `previous` has an equal file, the function first tries to make a hard link to that file. If the
-    link succeeds, `pieces` is not read. Raises OSError and BackupUnusable.
+    If the snapshot `previous` has an equal file, a hard link to it is tried first, and `pieces` is then not read.
     """
     if not FILE_NAME.fullmatch(file.name):
         raise BackupUnusable(f"{file.name!r} is no file of a snapshot")
@@ -92,10 +87,7 @@ def copy_file(file: SnapshotFile, pieces: Iterable[bytes], snapshot: Path, previ
 
 
 def can_link(source: Path, directory: Path) -> bool:
-    """Returns whether `directory` can have a hard link to the file `source`.
-
-    The function makes a trial link, because a link can fail even within one file system, if that is mounted twice.
-    """
+    """Tries whether `directory` can have a hard link to `source`, which can fail even within a twice mounted file system."""
     link = directory / "link"
     try:
         os.link(source, link)

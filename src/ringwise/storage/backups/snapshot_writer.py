@@ -28,11 +28,7 @@ FILES_MAX = 20
 
 
 class SnapshotWriter:
-    """Sends rows to a child process, which writes them into a new snapshot of a storage engine.
-
-    The rows are sent in *flushes*: batches that the child writes atomically. `end_flush` completes one flush, and begins the
-    next. Call the methods in a worker thread, and always call `close` at the end. The methods raise FlushFailed and OSError.
-    """
+    """The node's end of that process. Use it in a worker, and always `close` it. The methods raise FlushFailed and OSError."""
 
     def __init__(self, snapshot: Path) -> None:
         snapshot.mkdir(parents=True)
@@ -64,9 +60,7 @@ class SnapshotWriter:
         self._await_end()
 
     def close(self) -> None:
-        """Kills the child process, so that nothing writes to the snapshot's directory any more. An unfinished snapshot stays
-        incomplete.
-        """
+        """Kills the process, so that nothing writes to the directory any more. An unfinished snapshot stays incomplete."""
         self._process.kill()
         if self._process.returncode is None:
             with suppress(BrokenPipeError):  # The last rows have not been sent.

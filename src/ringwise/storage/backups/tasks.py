@@ -46,19 +46,13 @@ Owners = Sequence[Sequence[NodeId]]  # It has the owners of each slot in the new
 
 
 class Task(NamedTuple):
-    """One unit of work in the restore of a backup: the rows of some buckets in some hash slots."""
-
     slots: Sequence[int]  # These ascend.
     buckets: frozenset[bytes]  # These are the prefixes of their row keys.
     size_bytes: int  # The files of the backup have about so much of these rows.
 
     @property
     def name(self) -> bytes:
-        """Returns a hash that identifies the task.
-
-        Each node records the hashes of the tasks whose rows it has stored, so that an interrupted restore can skip these
-        tasks.
-        """
+        """Returns a hash that identifies the task. Nodes record it with the task's rows, so that a resumed restore skips it."""
         return xxh3_64_digest(msgpack.encode((list(self.slots), sorted(self.buckets))))
 
     def members(self, owners: Owners) -> set[NodeId]:
@@ -81,11 +75,7 @@ class TaskRead(NamedTuple):
 
 
 def tasks_of(backup: Backup, lsm_bytes: int, btree_bytes: int) -> list[Task]:
-    """Divides the restore of a backup into tasks, and returns the tasks in the order in which to run them.
-
-    A task restores the rows of some buckets in some hash slots. `lsm_bytes` is the total size of the backup's RocksDB files,
-    and `btree_bytes` is the total size of its LMDB files.
-    """
+    """Returns the tasks of a restore in the order in which to run them. The sizes are those of all files of each engine."""
     slots = range(len(backup.document.owners()))
     live = prefixes_of(backup.document)
     of_btree = frozenset(filter(is_btree_row, live))
@@ -99,11 +89,7 @@ def tasks_of(backup: Backup, lsm_bytes: int, btree_bytes: int) -> list[Task]:
 
 
 def share_of(tasks: Sequence[Task], number: int, count: int) -> list[Task]:
-    """Returns the tasks that one machine runs, if `count` machines share the restore of a backup.
-
-    `number` identifies the machine, and counts from 1. A machine gets consecutive tasks, because consecutive tasks read the
-    same files of the backup.
-    """
+    """Returns the tasks of machine `number`, from 1, of `count`. They are consecutive, so that they read the same files."""
     share: list[Task] = []
     for buckets in dict.fromkeys(each.buckets for each in tasks):
         of_engine = [each for each in tasks if each.buckets == buckets]
@@ -117,10 +103,7 @@ def _tasks(slots: Sequence[int], length: int, buckets: frozenset[bytes], size_by
 
 
 def _by_sources(backup: Backup, slots: range, buckets: frozenset[bytes]) -> list[int]:
-    """Returns the hash slots in an order that groups together the slots which are restored from the same snapshots.
-
-    A backup has one snapshot from each node. Only the rows of `buckets` are considered.
-    """
+    """Returns the slots, sorted so that those whose rows of `buckets` are read from the same snapshots are together."""
     sources: defaultdict[int, set[NodeId]] = defaultdict(set)
     for first in range(0, len(slots), SLOTS_AT_ONCE):
         for node, sections in sources_of(backup, slots[first : first + SLOTS_AT_ONCE], buckets).items():
@@ -130,12 +113,7 @@ def _by_sources(backup: Backup, slots: range, buckets: frozenset[bytes]) -> list
 
 
 def batches_of(runs: Iterator[Run], owners: Owners) -> Iterator[Batch | TaskRead]:
-    """Yields the rows of one restore task as encoded batches, each with the nodes that are to receive it.
-
-    The last item is a `TaskRead`, which has the number of rows and each node's Merkle hash of its rows. `runs` yields the
-    rows as short sorted lists. `owners` lists the owning nodes of each hash slot. Raises PageUnreadable, and any error that
-    `runs` raises.
-    """
+    """Yields the rows of a task as encoded batches, and then its totals. Raises PageUnreadable, and the errors of `runs`."""
     maker = BatchMaker(map(with_indexes, runs))
     records = 0
     roots: defaultdict[NodeId, int] = defaultdict(int)
@@ -147,10 +125,9 @@ def batches_of(runs: Iterator[Run], owners: Owners) -> Iterator[Batch | TaskRead
 
 
 def with_indexes(run: Run) -> Run:
-    """Returns these (storage key, record) pairs with each large collection converted to an object that indexes its members.
+    """Returns these rows with each large collection indexed, as a running node keeps it.
 
-    A running node keeps large collections as such objects, but a backup may lack the indexes. Releases up to 0.4.0 stored a
-    large collection as one byte string. A sorted set that was merged from several replicas may lack the index of its scores.
+    Releases up to 0.4.0 stored a collection as one string, and a merged sorted set may lack the index of its scores.
     """
     if are_simple([record for _, record in run]):
         return run
@@ -166,11 +143,7 @@ def with_indexes(run: Run) -> Run:
 
 
 def _divided(batch: RowBatch, owners: Owners, roots: defaultdict[NodeId, int]) -> Iterator[Batch]:
-    """Splits a batch of rows by the nodes that own the rows' hash slots, and yields the encoded parts.
-
-    Nodes that own the same slots share one part. `roots` has a Merkle root for each node, and the function XORs the hashes of
-    the node's rows into that root.
-    """
+    """Yields a batch in parts, one for all nodes that own the same slots, and XORs the hashes of a node's rows into `roots`."""
     sums = [0, *accumulate(_terms_of(batch), xor)]
     spans = _spans_of(batch)
     slots_by_owner: defaultdict[NodeId, list[int]] = defaultdict(list)
@@ -190,21 +163,14 @@ def _divided(batch: RowBatch, owners: Owners, roots: defaultdict[NodeId, int]) -
 
 
 def _terms_of(batch: RowBatch) -> list[int]:
-    """Returns, for each row of the batch, the hash that the row contributes to the Merkle tree.
-
-    A row of a bucket with the engine `memory` gets 0, because such a bucket is a cache, and may evict the row.
-    """
+    """Returns the hash that each row adds to the Merkle tree, which is 0 in a `memory` bucket."""
     row_keys = row_keys_in(batch.keys)
     terms = map(xxh3_64_intdigest, map(add, row_keys, map(_checksum_in, batch.records)))
     return [0 if is_memory_row(row_key) else term for row_key, term in zip(row_keys, terms, strict=True)]
 
 
 def _spans_of(batch: RowBatch) -> dict[int, slice]:
-    """Maps each hash slot of the batch, in ascending order, to the slice of the batch's rows that are in that slot.
-
-    Besides rows, a batch has *pages*, which are pieces of large collections. A slot with pages but no rows gets an empty
-    slice.
-    """
+    """Returns the slice of the batch's rows in each of its slots, in ascending order. A slot with only pages has an empty one."""
     spans = {int.from_bytes(each.key[:2]): slice(0, 0) for each in batch.pages}
     first = 0
     while first < len(batch.keys):

@@ -25,10 +25,7 @@ FREED_ROWS = 1_000  # To free so many takes a fraction of a slice.
 
 
 class Columns(NamedTuple):
-    """The storage keys and the values of ascending rows of one bucket in one slot.
-
-    They are tuples, because Python's garbage collector does not walk tuples of bytes again.
-    """
+    """Ascending rows of one bucket in one slot, in tuples, which Python's garbage collector does not walk again."""
 
     keys: tuple[bytes, ...]
     values: tuple[bytes, ...]
@@ -43,9 +40,7 @@ class IngestedPages(NamedTuple):
 
 
 class IngestedRows:
-    """The rows that one flush will write to the storage engine. They were *ingested*: they arrived in bulk, and bypassed the
-    commit log and the memtable.
-    """
+    """The ingested rows of one flush."""
 
     def __init__(self) -> None:
         self.records: dict[int, list[Columns]] = {}  # by slot
@@ -84,9 +79,7 @@ class IngestedRows:
                 run_bytes = 0
 
     def free(self) -> Iterator[None]:
-        """Frees the memory of the rows after their flush. This generator yields after each portion, because freeing all rows
-        at once would block the event loop.
-        """
+        """Frees the rows after their flush. It yields after each portion, because all at once would block the event loop."""
         columns = self.page_rows
         self.page_rows = []
         count = 0
@@ -98,22 +91,14 @@ class IngestedRows:
                 yield
 
     def drop(self, is_void: Callable[[bytes], bool]) -> None:
-        """Removes the rows of each bucket for which `is_void` returns True. `is_void` gets bytes that begin with the bucket's
-        key prefix.
-        """
+        """Removes the rows of the buckets that `is_void` accepts. It gets bytes that begin with a bucket's prefix."""
         self.page_rows = [each for each in self.page_rows if not is_void(each.keys[0][2:])]
         for slot, columns in self.records.items():
             self.records[slot] = [each for each in columns if not is_void(each.keys[0][2:])]
 
 
 class IngestedLayers:
-    """Keeps *ingested* rows until a flush has written them to the storage engine. Such rows have arrived in bulk, and have
-    bypassed the commit log and the memtable.
-
-    There are two layers. The *new* rows wait for the next flush, and the *frozen* rows are being written by the running
-    flush. A *row key* is a client's key behind the prefix of its bucket. A *storage key* adds the hash slot and a hash to the
-    row key, and gives the order of the rows in the engine.
-    """
+    """The *new* ingested rows, which wait for the next flush, and the *frozen* ones, which the running flush writes."""
 
     def __init__(self) -> None:
         self.new = IngestedRows()
@@ -148,9 +133,7 @@ class IngestedLayers:
         return None
 
     def rows_among(self, slot: int, row_keys: Sequence[bytes]) -> set[bytes]:
-        """Returns those of the row keys that have an ingested record. The given keys must be in the order of their storage
-        keys.
-        """
+        """Returns those row keys that have an ingested record. They must be in the order of their storage keys."""
         found: set[bytes] = set()
         if slot in self.slots:
             first = storage_key(slot, row_keys[0])
@@ -164,11 +147,7 @@ class IngestedLayers:
         return self.new.records.get(slot, []) + self._frozen.records.get(slot, [])
 
     def has_rows(self, start: int, end: int, wanted: bytes) -> bool:
-        """Returns whether any hash slot that a scan from `start` up to `end` touches has unflushed ingested rows.
-
-        The two bounds are numbers that are made of a slot and a key's hash, and `end` is exclusive. `wanted` has a byte for
-        each slot, and only the slots whose byte is 1 count. With b"", all slots count.
-        """
+        """Returns whether any `wanted` slot that the positions start <= position < end touch has unflushed ingested rows."""
         if not self.slots or start >= end:
             return False
         slots = self.slots.intersection(range(*slots_of_range(start, end)))
@@ -184,19 +163,13 @@ class IngestedLayers:
         self._frozen.drop(is_void)
 
     def freeze(self) -> IngestedRows:
-        """Makes the new rows the frozen rows, and returns them for a flush that begins now. The layer of new rows starts
-        empty.
-
-        Reads still find the frozen rows here until `flushed` is called.
-        """
+        """Returns the new rows for a flush that begins now. Reads still find them here until `flushed` is called."""
         self._frozen, self.new = self.new, IngestedRows()
         self.is_awaited = False
         return self._frozen
 
     def flushed(self) -> None:
-        """Forgets the frozen rows, because the engine has them now. Then calls the callbacks that `after_flush` has
-        registered.
-        """
+        """Forgets the frozen rows, which the engine has now, and runs the callbacks of `after_flush`."""
         flushed = self._frozen
         self._frozen = IngestedRows()
         flushed.is_flushed = True

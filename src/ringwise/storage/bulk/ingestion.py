@@ -54,9 +54,7 @@ class StorePort(NamedTuple):
 
 
 class _Unfinished(NamedTuple):
-    """Stands for a large collection of which only some pages have arrived. These pages are not deleted while `snapshot`
-    exists.
-    """
+    """A large collection of which only some pages have arrived. They are not deleted while `snapshot` exists."""
 
     snapshot: StoredSnapshot
     fork: Fork
@@ -84,12 +82,7 @@ class _Prepared:
 
 
 class Ingestion:
-    """Stores the batches of rows from one sender, bypassing the commit log and the memtable.
-
-    It stores only the rows whose keys the store lacks. A row that differs from the store's own record is collected in the
-    dictionary `others`. The caller gets that dictionary, and merges its rows like any incoming record. A *group* is the rows
-    of one bucket in one hash slot. core/local/interface.py has the contract.
-    """
+    """The ingestion from one sender, as core/local/interface.py describes it. `others` collects the rows that are set aside."""
 
     def __init__(self, engine: Engine, layers: IngestedLayers, summaries: Summaries, store: StorePort) -> None:
         self._engine = engine
@@ -123,11 +116,7 @@ class Ingestion:
         return Ingested(rows_count, size_bytes, prepared.stamps, prepared.others)
 
     def _add_group(self, checked: _CheckedGroup, others: dict[bytes, bytes]) -> Group:
-        """Stores those rows of a group whose keys are neither in the storage engine nor in memory, and returns the stored
-        rows.
-
-        If the memtable or the cache has a different record for a row's key, the row is added to `others`.
-        """
+        """Stores and returns the rows that neither the engine nor memory has. Those that differ from memory go to `others`."""
         new, (summary, lifetimes, stamp), equal = checked
         self._set_aside(equal, others)
         if positions := self._set_aside(new, others):
@@ -142,12 +131,7 @@ class Ingestion:
         return new
 
     def _set_aside(self, group: Group, others: dict[bytes, bytes]) -> list[int]:
-        """Returns the indexes of those rows of the group whose keys have an entry in the store's memory, such as the memtable
-        or the cache.
-
-        An entry that marks its key as absent or damaged counts, too. Each of these rows is also added to `others`, unless the
-        entry has the same record.
-        """
+        """Returns the indexes of the rows that memory has, even as absent. Those that differ from memory go to `others`."""
         in_memory = self._store.in_memory(group.slot, group.row_keys) if group.keys else {}
         positions = [at for at, row_key in enumerate(group.row_keys) if row_key in in_memory] if in_memory else []
         for at in positions:
@@ -173,22 +157,16 @@ class Ingestion:
         return taken
 
     def _toggle_term(self, row_key: bytes, state: bytes) -> None:
-        """XORs the Merkle hash of a received large collection into `staged_roots`. A second call takes the hash out again.
-
-        `staged_roots` has, for each slot, the XOR of the hashes of the collections that still wait for `take_collections`.
-        `state` is the collection's record.
-        """
+        """Puts a collection's hash into `staged_roots` while it waits for `take_collections`. A second call takes it out."""
         slot = slot_of_row(row_key)
         if root := self.staged_roots.pop(slot, 0) ^ term(row_key, state[CHECKSUM]):
             self.staged_roots[slot] = root
 
 
 def _check_batch(engine: Engine, batch: RowBatch, prepared: _Prepared, log_offset: int, known_stamp: int) -> _Prepared:
-    """Verifies a batch of received rows, and compares the rows with the storage engine's records.
+    """Verifies a batch in a worker, compares it with the engine, and returns `prepared` with the results.
 
-    Returns `prepared` with the results filled in: the rows that are new, the rows that the caller has to merge, and the new
-    rows' timestamps that exceed `known_stamp`. The function runs in a worker thread. Raises RecordDamaged for a malformed
-    batch.
+    These include the new rows' stamps above `known_stamp`. Raises RecordDamaged for a malformed batch.
     """
     try:
         groups = [group for group in groups_of(batch.keys, batch.records) if group.prefix in prepared.live]
@@ -206,11 +184,9 @@ def _check_batch(engine: Engine, batch: RowBatch, prepared: _Prepared, log_offse
 
 
 def _check_pages(reader: PageReader, batch: RowBatch, prepared: _Prepared, log_offset: int) -> dict[bytes, _Unfinished]:
-    """Checks the *pages* in a received batch, and adds them to `prepared.pages`. Pages are the pieces in which a large
-    collection is sent and stored.
+    """Checks a batch's pages, and adds them to `prepared.pages`. Raises RecordDamaged.
 
-    Returns the collections that have received pages, by storage key. The result includes a collection that the previous batch
-    has left unfinished. Raises RecordDamaged.
+    Returns the collections that have received pages, by storage key, with the one that the previous batch left unfinished.
     """
     check_keys([each.key for each in batch.pages])
     collections = {prepared.unfinished.snapshot.key: prepared.unfinished} if prepared.unfinished else {}
@@ -246,11 +222,10 @@ def _rows_of_pages(collection: _Unfinished, pages: Pages) -> tuple[IngestedPages
 def _without_logged(
     reader: PageReader, group: Group, collections: dict[bytes, _Unfinished], prepared: _Prepared
 ) -> Group:
-    """Returns those received rows of a group (one bucket in one hash slot) that may be stored without the commit log.
+    """Returns those rows of a group that may be stored without the commit log.
 
-    A large collection arrives as pages with its members, and then a root record. If `collections` has the pages, the root
-    record goes to `prepared.collections`. All remaining rows go to `prepared.others`, for the caller to merge. For a damaged
-    row, `prepared.others` gets only the checksum.
+    The head of one of the `collections` goes to `prepared.collections`. All remaining rows go to `prepared.others`, a damaged one
+    only with its checksum.
     """
     is_cache = is_memory_row(group.prefix)
     if not is_cache and are_simple(group.records) and have_own_checksums(group.records):
@@ -270,10 +245,7 @@ def _without_logged(
 
 
 def _snapshot_of(reader: PageReader, collection: _Unfinished, sent: Generation, roots: Sequence[Page]) -> Snapshot:
-    """Returns the object through which a received large collection reads its *pages*, the pieces that have its members.
-
-    `sent` tells how many pages the sender has sent. Raises RecordDamaged if another number of pages has arrived.
-    """
+    """Returns the snapshot of a received collection. Raises RecordDamaged unless as many pages have arrived as were `sent`."""
     if sent.pages != collection.pages:
         raise RecordDamaged("the last pages of a collection are missing")
     generation = Generation(collection.snapshot.generation.name, 1, collection.pages)
@@ -281,9 +253,7 @@ def _snapshot_of(reader: PageReader, collection: _Unfinished, sent: Generation, 
 
 
 def _own_records(engine: Engine, groups: Sequence[Group]) -> dict[bytes, bytes] | None:
-    """Returns the storage engine's records for the keys in `groups`, by storage key. Returns None if the engine cannot be
-    read.
-    """
+    """Returns the engine's records for the keys in `groups`, by storage key, or None if the engine cannot be read."""
     groups = [group for group in groups if group.keys]
     if not groups:
         return {}
@@ -303,12 +273,7 @@ def _own_records(engine: Engine, groups: Sequence[Group]) -> dict[bytes, bytes] 
 
 
 def _compared(group: Group, own: dict[bytes, bytes] | None, others: dict[bytes, bytes]) -> _CheckedGroup:
-    """Compares received rows with the storage engine's records, which `own` has by storage key.
-
-    Returns three things: the rows whose keys the engine lacks, the Merkle hashes and key counts of those new rows, and the
-    rows that equal the engine's records. A row that differs from the engine's record goes to `others`, for the caller to
-    merge. If `own` is None, the engine was unreadable, and all rows go to `others`.
-    """
+    """Sorts rows into new and equal ones by the engine's `own` records. The rest, or all if `own` is None, go to `others`."""
     if own is not None and (not own or own.keys().isdisjoint(group.keys)):
         return _CheckedGroup(group, sum_up(group), group.at(()))
     new = []

@@ -21,22 +21,16 @@ _PREFIX = slice(2, 2 + BUCKET_BYTES)
 
 
 def stored_runs(engine: Engine, wanted: WantedRows, start: bytes = b"") -> Iterator[Run]:
-    """Yields the rows that `wanted` selects, as short sorted lists of (storage key, record), from the storage key `start` on.
-
-    The records are not decoded or checked. Raises ReadFailed.
-    """
+    """Yields the `wanted` rows from the storage key `start` on, as they are stored, in short sorted lists. Raises ReadFailed."""
     while start < wanted.end:
         run, start = engine.read_run(wanted, start)
         yield run
 
 
 def read_engine(engine: Engine, prefixes: Collection[bytes], slots: Sequence[int], start: bytes = b"") -> Iterator[Run]:
-    """Yields the engine's records of some buckets and hash slots as short sorted lists of (storage key, record), from the key
-    `start` on.
+    """Does the same as `stored_runs`, but decodes heads, and replaces an unreadable record by UNKNOWN. Raises ReadFailed.
 
-    A large collection is stored as a root record and separate pages. Its root record is yielded as a decoded object, and the
-    pages are not deleted while that object exists. An unreadable record is replaced by UNKNOWN, a checksum that no record
-    has. Raises ReadFailed.
+    The pages of a collection are not deleted while its decoded head exists.
     """
     pages = engine.pages
     for run in stored_runs(engine, WantedRows(prefixes, slots), start):
@@ -53,11 +47,9 @@ def read_store(
     slots: Sequence[int],
     start: bytes,
 ) -> Iterator[Run]:
-    """Returns an iterator over a running store's records of some buckets and hash slots, from the storage key `start` on.
+    """Does the same as `read_engine`, with the rows of the memtables in `layers`, the newest first, merged in.
 
-    The iterator yields short sorted lists of (storage key, record). It merges the engine's records with the memtables in
-    `layers`, where the newest memtable comes first. The call copies the memtables before it returns. A concurrent flush
-    cannot hide a record, because a record leaves a memtable only after the engine has stored it.
+    The call copies the memtables at once. A flush hides no record, because one leaves memory only after the engine has it.
     """
     tables: dict[int, dict[bytes, bytes]] = {}
     for layer in reversed(layers):

@@ -61,10 +61,7 @@ class Sum(NamedTuple):
 
 
 def groups_of(keys: list[bytes], records: list[bytes]) -> Iterator[Group]:
-    """Splits the rows (`keys` with their `records`) into groups, and yields one group for each bucket in each hash slot.
-
-    Raises RecordDamaged unless `keys` are valid storage keys in ascending order, one for each record.
-    """
+    """Yields the rows in groups. Raises RecordDamaged unless `keys` are valid, ascending storage keys, one for each record."""
     check_keys(keys)
     if len(keys) != len(records) or not all(map(lt, keys, keys[1:])):
         raise RecordDamaged("the rows of a batch are out of order")
@@ -80,11 +77,7 @@ def groups_of(keys: list[bytes], records: list[bytes]) -> Iterator[Group]:
 
 
 def check_keys(keys: Sequence[bytes]) -> None:
-    """Raises RecordDamaged if any of the storage keys is malformed.
-
-    A storage key consists of a hash slot, a bucket's prefix, a hash, a length and a name. The slot must be in range, and the
-    hash and the length must be those of the name.
-    """
+    """Raises RecordDamaged unless each storage key has a valid slot, and the hash and the length of its name."""
     names = list(map(_name_in, keys))
     lengths = list(map(len, names))
     is_in_range = max(lengths, default=0) <= _NAME_BYTES_MAX and max(keys, default=b"") < ALL_SLOTS.to_bytes(2)
@@ -93,14 +86,10 @@ def check_keys(keys: Sequence[bytes]) -> None:
 
 
 def may_pass_the_log(record: bytes) -> bool:
-    """Returns whether an undamaged record may be stored without being written to the commit log.
+    """Returns whether an intact record may be stored without being written to the commit log.
 
-    These records may not:
-
-    * A large collection, or a long string that is stored in pieces. Later writes to such a value are logged only as changes,
-      so a replay of the log needs the value to which they apply.
-    * A record with the state of a Paxos acceptor, which a crash must not lose (R7).
-    * A record that has only a change or a part of a value.
+    A large collection or a paged string may not, because a replay needs it for its later, logged changes. Neither may an
+    acceptor's state, which a crash must not lose (R7), nor a mere change or part of a value.
     """
     if not is_ordinary_state(record) or may_be_large_collection(record):
         return False
@@ -108,11 +97,7 @@ def may_pass_the_log(record: bytes) -> bool:
 
 
 def sum_up(group: Group) -> Sum:
-    """Returns what the rows of `group` add to the bookkeeping of a store that does not have their keys yet.
-
-    The result has the rows' Merkle hashes, their key counts and size, the times at which keys expire or tombstones are due,
-    and the greatest timestamp.
-    """
+    """Returns what the rows add to a store that does not have their keys yet."""
     _, _, keys, row_keys, records = group
     leaves = [0] * LEAVES
     terms = map(xxh3_64_intdigest, map(add, row_keys, map(_checksum_in, records)))

@@ -19,10 +19,7 @@ _HASHED_BYTES = _GROUP_BYTES + HASH_BYTES
 
 
 class KeyIterator(Protocol):
-    """Iterates over storage keys in ascending order, as RocksDB does.
-
-    Behind the last key, `key` returns a greater key or nothing. It may also return nothing until `valid` is called.
-    """
+    """Iterates over ascending storage keys. `key` may return nothing until `valid` is called, and a greater key past the end."""
 
     def seek(self, key: bytes) -> object: ...
     def valid(self) -> bool: ...
@@ -32,12 +29,6 @@ class KeyIterator(Protocol):
 
 
 class WantedRows:
-    """Selects the rows of some buckets in some hash slots, and reads these rows from a storage engine's iterator.
-
-    The engine sorts rows by their *storage key*, which consists of the slot, the bucket's prefix, a hash of the client's key,
-    and that key. The attribute `end` is a storage key behind all selected rows.
-    """
-
     def __init__(self, prefixes: Collection[bytes], slots: Sequence[int]) -> None:
         """Selects the rows with these bucket prefixes in these slots. The slots have to ascend."""
         self._prefixes = sorted(prefixes)
@@ -45,11 +36,9 @@ class WantedRows:
         self.end = (slots[-1] + 1).to_bytes(2) if self._slots else b""  # All these rows have smaller storage keys.
 
     def read_run(self, keys: KeyIterator, start: bytes) -> tuple[Run, bytes]:
-        """Reads the next selected rows from the storage key `start` on. Returns a short sorted list of (storage key, record)
-        pairs, and the key at which to continue.
+        """Returns the next few selected rows from the storage key `start` on, sorted, and the key at which to continue.
 
-        The iterator `keys` must stop at `self.end`. The list never ends between two keys with the same hash, because the
-        B-tree engine may keep such keys out of order if they are long.
+        `keys` must stop at `self.end`. No run ends between keys of one hash, which the B-tree may keep out of order.
         """
         run: Run = []
         size = 0
@@ -65,11 +54,7 @@ class WantedRows:
         return run[bisect_left(run, (start, b"")) :], min(following, self.end)
 
     def _read_groups(self, keys: KeyIterator, run: Run, size: int) -> tuple[bytes, int]:
-        """Appends (storage key, record) pairs from the iterator to the list `run`, until the list is full or unwanted rows
-        follow.
-
-        Returns the storage key at which to continue, and `size` plus the bytes of the appended records.
-        """
+        """Appends rows to `run` until it is full or unwanted rows follow. Returns the key to continue at, and the new `size`."""
         while keys.valid():
             stored = keys.key()
             group = self._first_group(stored)
@@ -91,9 +76,7 @@ class WantedRows:
         return self.end, size
 
     def _first_group(self, stored: bytes) -> bytes:
-        """Returns the prefix (slot and bucket) of the first selected rows at or behind the storage key `stored`. Returns
-        `self.end` if no selected rows can follow.
-        """
+        """Returns the slot and bucket prefix of the first selected rows at or behind the key `stored`, or else `self.end`."""
         at = bisect_left(self._slots, stored[:2])
         if at < len(self._slots) and self._slots[at] == stored[:2]:
             bucket = bisect_left(self._prefixes, stored[2:_GROUP_BYTES])
@@ -103,9 +86,7 @@ class WantedRows:
         return self._slots[at] + self._prefixes[0] if at < len(self._slots) else self.end
 
     def check(self, damage: Damage, start: bytes, end: bytes) -> None:
-        """Raises BlockDamaged if selected rows between the storage keys `start` and `end` may have been lost with a damaged
-        file (S4).
-        """
+        """Raises BlockDamaged if selected rows between the storage keys `start` and `end` may lie in a lost range (S4)."""
         for lost in damage.lost:
             first = max(start, lost.start)
             first = max(first, self._first_group(first))

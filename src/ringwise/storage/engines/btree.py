@@ -78,10 +78,7 @@ class _TreeDamaged(RecordDamaged):
 
 
 class BtreeEngine:
-    """The storage engine `btree`: an LMDB in a directory of its own, which keeps its B-tree in one memory-mapped file.
-
-    Methods that `Engine` also has keep the contract given there.
-    """
+    """An LMDB in a directory of its own. Methods that `Engine` also has keep the contract given there."""
 
     def __init__(self, path: Path, read_only: bool = False, damage: Damage | None = None) -> None:
         """Opens or creates the database. Raises EngineDamaged if it does not open, and UnknownFormat if it is too new."""
@@ -177,22 +174,16 @@ class BtreeEngine:
         return (self._db.info()["last_pgno"] + 1) * self._db.stat()["psize"]
 
     def reserve_bytes(self, limit_bytes: int) -> int:
-        """Returns the *reserve*: how much disk space to keep free, so that the file can be copied without its free pages.
+        """Returns the disk space to keep free, so that the file can be copied without its free pages.
 
-        The reserve is the size of the file's used part, but at most `limit_bytes` minus the size of the unused part. The node
-        refuses writes when less than the reserve is free. Deletions do not shrink the file, but they lower the reserve, and
-        so they let a node with a full disk accept writes again.
+        Deletions do not shrink the file, but they lower this reserve, and so let a node with a full disk accept writes again.
         """
         unused_bytes = self.unused_bytes
         return max(0, min(self.file_bytes - unused_bytes, limit_bytes - unused_bytes))
 
     @property
     def unused_bytes(self) -> int:
-        """Returns an estimate of the unused bytes in the file: free pages, and the gaps that deletions have left in the
-        B-tree's leaf pages.
-
-        To estimate the gaps, the method compares the present number of entries with the number when the tree was fullest.
-        """
+        """Estimates the bytes of free pages and of the gaps in leaves, by comparing the tree with its fullest state."""
         pages = self._db.stat()
         (peak_leaves, peak_entries) = self._peak
         leaves = min(pages["leaf_pages"], peak_leaves * pages["entries"] // max(1, peak_entries))
@@ -200,11 +191,9 @@ class BtreeEngine:
         return self.file_bytes - used_bytes
 
     def write(self, records: Iterable[tuple[bytes, bytes]], log_offset: int) -> None:
-        """Writes the (storage key, record) pairs of a flush durably. The record b"" removes its key.
+        """Writes the rows of a flush durably, and `log_offset` last. The record b"" removes its key. Raises FlushFailed.
 
-        At the end, the method stores `log_offset`, the offset in the commit log that the flush has reached. The method uses
-        many transactions, because a single transaction cannot reuse the pages that it frees, and would double the file's
-        size. Raises FlushFailed.
+        It uses many transactions, because a single one cannot reuse the pages that it frees, and would double the file's size.
         """
         changes: Pairs = []
         size = 0
@@ -247,12 +236,10 @@ class BtreeEngine:
         return count
 
     def shrink(self) -> None:
-        """Replaces the file by a copy without free pages, if at least half of the file is free and the disk has room for the
-        copy.
+        """Replaces the file by a copy without free pages, if half of it is free and the disk has room.
 
-        Less than SHRINK_BYTES_MIN of free pages are not worth a copy. Reads and writes go on meanwhile, but the copy is
-        discarded if a write has happened. The old file is closed when its last reader has finished. Raises FlushFailed and
-        OSError.
+        Reads and writes go on meanwhile, but a write makes it discard the copy. The old file is closed when its last reader has
+        finished. Raises FlushFailed and OSError.
         """
         db = self._db
         pages = self._db.stat()
@@ -275,11 +262,9 @@ class BtreeEngine:
                     smaller.close()
 
     def begin_snapshot(self, directory: Path, previous: Path | None) -> Callable[[], None]:
-        """Pins the present state in a read transaction, and returns a function that copies this state to `directory`.
+        """Pins the present state, and returns a function that copies it to `directory`. Both raise FlushFailed and OSError.
 
-        The copy has no free pages. If nothing was flushed since the snapshot `previous`, the copy is only a hard link to that
-        snapshot's file. Writes go on meanwhile, but cannot reuse pages. This method and the returned function raise
-        FlushFailed and OSError.
+        If nothing was flushed since the snapshot `previous`, the copy is a hard link. Writes go on, but cannot reuse pages.
         """
         name = f"state-{self._state.hex()}"
         db = self._db
@@ -330,9 +315,7 @@ class BtreeEngine:
                     transaction.delete(_short(key))
 
     def _delete_some(self, ranges: Pairs) -> None:
-        """Deletes up to TRANSACTION_ROWS entries of the key `ranges` in one transaction. A range that is now empty is removed
-        from `ranges`.
-        """
+        """Deletes up to TRANSACTION_ROWS entries of the key `ranges` in one transaction, and pops each emptied range."""
         with self._transaction() as transaction:
             cursor = transaction.cursor()
             low, high = ranges[-1]
@@ -373,7 +356,7 @@ class BtreeEngine:
             raise ReadFailed(f"reading from {self._path} failed: {error}") from error
 
     def _check_size(self, read_only: bool) -> None:
-        """Pads the file with zeros if it was cut short. With `read_only`, raises EngineDamaged instead.
+        """Pads a file that was cut short with zeros, or raises EngineDamaged with `read_only`.
 
         A read behind the end of a mapped file would kill the process, whereas a read of a zeroed page only raises an error.
         """
@@ -480,11 +463,10 @@ def decode_entry(short: bytes, value: bytes) -> tuple[bytes, bytes]:
 
 
 def _open(path: Path, read_only: bool) -> lmdb.Environment:
-    """Opens the LMDB with a memory map that is larger than the disk. The map takes address space, but no memory.
+    """Opens the LMDB with a memory map that is larger than the disk, and takes address space but no memory.
 
-    A process may have too little address space for such a map: under `ulimit -v`, or on a kernel with 39-bit addresses. The
-    map then gets a quarter of the largest possible size. It gets more if the database file could not otherwise grow to twice
-    its size.
+    Under `ulimit -v`, or with 39-bit addresses, the map gets a quarter of the largest possible size, or more if the file could
+    not otherwise double.
     """
     wanted = size = max(MAP_BYTES, 2 * shutil.disk_usage(path).total)
     file = path / DATA_FILE
@@ -501,11 +483,7 @@ def _open(path: Path, read_only: bool) -> lmdb.Environment:
 
 
 def _is_scattered(changes: Pairs) -> bool:
-    """Returns whether the (storage key, record) pairs in `changes` span at least TRANSACTION_SLOTS hash slots. The pairs must
-    be sorted by slot.
-
-    The function checks only when the number of pairs is a multiple of SCATTERED_ROWS, and otherwise returns False.
-    """
+    """Returns whether these sorted rows span TRANSACTION_SLOTS. It checks only at each multiple of SCATTERED_ROWS rows."""
     if len(changes) % SCATTERED_ROWS:
         return False
     return int.from_bytes(changes[-1][0][:2]) - int.from_bytes(changes[0][0][:2]) >= TRANSACTION_SLOTS

@@ -48,10 +48,7 @@ _EMPTYING = {
 
 
 class Compactions:
-    """Controls the compactions of one RocksDB, so that they fit on the disk.
-
-    The database must have been opened without automatic compactions. The methods raise rocksdict's bare Exception.
-    """
+    """The compactions of a RocksDB that was opened without automatic ones. The methods raise rocksdict's bare Exception."""
 
     def __init__(self, db: Rdict, ahead: ReadAhead, path: Path, sizes: LevelSizes) -> None:
         self._db = db
@@ -74,9 +71,7 @@ class Compactions:
             self._are_automatic = True
 
     def wait(self) -> None:
-        """Blocks until no automatic compaction is pending or running, or until a compaction has failed. It waits at most
-        _WAIT_S_MAX seconds.
-        """
+        """Blocks until no automatic compaction is pending or running, or one has failed, for at most _WAIT_S_MAX."""
         deadline_s = perf_counter() + _WAIT_S_MAX
         while perf_counter() < deadline_s and self._are_automatic and not self._number(ERRORS):
             if not (self._number("rocksdb.compaction-pending") or self._number("rocksdb.num-running-compactions")):
@@ -97,12 +92,10 @@ class Compactions:
         return True
 
     def divide_wide_tables(self) -> None:
-        """Splits each SSTable that overlaps so much of the next level that its compaction could fill the disk.
+        """Has RocksDB split each SSTable that overlaps so much of the next level that its compaction could fill the disk.
 
-        Such a file comes from an earlier release, or from a flush that has landed in a deep level despite `keep_in_level_0`.
-        To split the file, the method writes a tombstone for an absent key in the file's range, and compacts the tombstone
-        down into the file's level. RocksDB then rewrites the file as several files that each overlap little. A file stays as
-        it is if the disk lacks the room to rewrite it.
+        Such a file comes from an earlier release, or from a flush that has landed in a deep level despite `keep_in_level_0`. It
+        stays as it is if the disk lacks the room to rewrite it.
         """
         free = free_bytes(self._path)
         top_bytes = self._top_bytes()
@@ -111,22 +104,16 @@ class Compactions:
                 self._db.compact_range(key, key, self._manual)
 
     def keep_in_level_0(self, first: bytes, last: bytes) -> None:
-        """Makes RocksDB put the next ingested SSTable with the keys first..last into level 0, if the file would otherwise
-        land directly above a large level.
+        """Keeps the next ingested SSTable with the keys first..last in level 0, if it would land directly above a large level.
 
-        Directly above a large level, the file's compaction would rewrite all of that level at once. RocksDB puts an ingested
-        file above the topmost level that has a key in the file's range. So the method writes a tombstone for an absent key in
-        that range. The tombstone goes to level 0, and so keeps the file there.
+        There, its compaction would rewrite that whole level at once. RocksDB puts an ingested file above the topmost level with a
+        key in the file's range, so a deletion in that range is enough.
         """
         if self._levels().bytes_below(first, last) > self._sizes.compaction_bytes:
             self._delete_absent_key(first)
 
     def should_shrink_level_0(self) -> bool:
-        """Returns whether files should be moved out of level 0 one at a time.
-
-        That is so if the disk has too little room to compact all of level 0 at once, but enough room to compact its files
-        singly.
-        """
+        """Returns whether the disk lacks the room to compact all of level 0 at once, but can compact its files one by one."""
         levels = self._levels()
         free = free_bytes(self._path)
         if self._top_bytes() <= min(free, max(free // 2, self._sizes.room_bytes)):
@@ -138,7 +125,7 @@ class Compactions:
         return shared_bytes + max(step_bytes, self._sizes.compaction_bytes) <= free
 
     def empty_upper_levels(self) -> bool:
-        """Has RocksDB compact the levels 1 and 2 until they are empty, and waits. Returns False after an error or a timeout.
+        """Has RocksDB empty the levels 1 and 2, and waits for that. Returns False after an error or a timeout.
 
         Close the database at once afterwards. Otherwise RocksDB would go on to compact the deeper levels, which may be large.
         """
@@ -156,10 +143,7 @@ class Compactions:
         return sum(table.size_bytes for level in (1, 2) for table in levels.in_level(level))
 
     def _delete_absent_key(self, after: bytes) -> bytes | None:
-        """Writes a tombstone for the smallest key that is greater than `after`, and returns that key.
-
-        If the database has a value for that key, the method writes nothing, and returns None.
-        """
+        """Writes a deletion of the smallest key behind `after`, and returns that key. Returns None instead if the key exists."""
         absent = after + b"\0"
         if self._db.get([absent]) != [None]:
             return None
@@ -178,10 +162,7 @@ class Compactions:
 
 
 def lower_oldest_table(path: Path, staging: Path) -> bool:
-    """Moves the oldest SSTable of level 0 into level 1 of the closed RocksDB in `path`. Returns whether a file was moved.
-
-    Level 1 must be empty. The edited manifest is first written to the directory `staging`. Raises OSError.
-    """
+    """Moves the oldest SSTable of level 0 into the empty level 1 of a closed RocksDB. Returns whether it did. Raises OSError."""
     manifest = manifest_in(path)
     edited = with_oldest_in_level_1(manifest.read_bytes())
     if edited is None:

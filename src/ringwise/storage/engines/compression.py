@@ -42,10 +42,7 @@ _PLAIN_CODEC = _Codec()
 
 
 class Compressor:
-    """Compresses and decompresses the records of one bucket, and collects samples for a dictionary.
-
-    Only one thread may compress, and any thread may decompress.
-    """
+    """The compression of one bucket. Only one thread may compress, and any thread may decompress."""
 
     def __init__(self, dictionary: bytes = b"", has_samples: Callable[[], None] = lambda: None) -> None:
         self._has_samples = has_samples  # It is called when there are enough samples.
@@ -55,10 +52,7 @@ class Compressor:
         self.use(dictionary)
 
     def use(self, dictionary: bytes) -> None:
-        """Adopts a Zstandard dictionary that `train` has made, unless the dictionary is empty.
-
-        Only the first dictionary is adopted, because the records that were compressed with it cannot be read without it.
-        """
+        """Adopts a dictionary from `train`, but only the first one, because its records cannot be read without it."""
         if dictionary and _WITH_DICTIONARY not in self._codecs:
             self._codecs[_WITH_DICTIONARY] = _Codec(dictionary)
 
@@ -78,10 +72,7 @@ class Compressor:
         return method + frame if len(frame) <= RATIO_MAX * size else _RAW + record
 
     def decompress(self, data: bytes) -> bytes:
-        """Returns the original record for the compressed `data`. Raises BlockDamaged if `data` cannot be decompressed.
-
-        Damaged data may also decompress to a wrong record, which only the record's own checksum reveals.
-        """
+        """Returns the record, or raises BlockDamaged. Damaged data may also give a wrong record, which fails its checksum."""
         method = data[:1]
         rest = data[1:]
         if method == _RAW:
@@ -114,11 +105,7 @@ class Compressor:
 
 
 def train(samples: Sequence[bytes]) -> bytes:
-    """Returns a Zstandard dictionary that is trained on the sample records, or b"" if the dictionary would save too little
-    space.
-
-    Training takes tens of milliseconds, so call this function in a worker thread.
-    """
+    """Returns a dictionary for these records, or b"" if it would save too little. It is slow, so call it in a worker."""
     tests = samples[::10]
     try:
         others = [sample for number, sample in enumerate(samples) if number % 10]

@@ -56,11 +56,7 @@ class Engines:
         memtable_bytes: int = 256 * 1024 * 1024,
         room_bytes: int | None = None,
     ) -> None:
-        """Opens the engines in `path`. Raises StorageError.
-
-        `room_bytes` is the free disk space that compactions may use. The other limits apply only to RocksDB: LMDB has one
-        file, and uses the system's page cache.
-        """
+        """Raises StorageError. Compactions may use `room_bytes` of free disk space. The other limits apply only to RocksDB."""
         self.lsm = LsmEngine(path / LSM_DIRECTORY, cache_bytes, open_files_max, read_only, memtable_bytes, room_bytes)
         self._room_bytes = room_bytes
         self.damage = self.lsm.damage
@@ -114,11 +110,7 @@ class Engines:
         return max(0, size - self.table_bytes)
 
     def linked_bytes(self) -> int:
-        """Returns the size of the SSTables to which a snapshot has hard links. A compaction cannot free the space of these
-        files.
-
-        Call it in a worker thread.
-        """
+        """Returns the size of the SSTables that a snapshot shares, whose space no compaction frees. Call it in a worker."""
         size = 0
         for table in self._btree_path.with_name(LSM_DIRECTORY).glob("*.sst"):
             with suppress(FileNotFoundError):  # It has been compacted meanwhile.
@@ -208,11 +200,7 @@ class Engines:
         return run[: bisect_left(run, (upto, b""))], upto
 
     def occupied(self, wanted: Sequence[tuple[bytes, bytes]], first: int, end: int) -> list[tuple[bytes, bytes]]:
-        """Returns the ranges of storage keys in which some buckets have rows, within the hash slots first <= slot < end.
-
-        `wanted` selects the buckets, as (low, high) ranges of their key prefixes. The result is in ascending order, and has
-        the ranges that `drop` would delete. Raises ReadFailed.
-        """
+        """Returns the ascending ranges of storage keys that `drop` would delete with these arguments. Raises ReadFailed."""
         return sorted({each for engine in self._all for each in engine.occupied(wanted, first, end)})
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int, slots: bytes = b"") -> int:
@@ -230,13 +218,10 @@ class Engines:
         return all(engine.empty() for engine in self._all)
 
     def begin_snapshot(self, directory: Path, previous: Path | None = None) -> Callable[[], None]:
-        """Quickly pins the state of the last flush, and returns a function that completes a snapshot of this state in
-        `directory`.
+        """Pins the state of the last flush, and returns a slower function that completes its snapshot in `directory`.
 
-        Call this method through `Store.checkpoint`, so that no flush runs meanwhile. The returned function does the slow
-        part, and flushes may go on while it runs. Afterwards `directory` can be opened like a data directory. It shares
-        unchanged files with the live engines and with the snapshot `previous`, through hard links. This method and the
-        returned function raise FlushFailed and OSError.
+        Call it through `Store.checkpoint`. Flushes may go on while the returned function runs. The snapshot can be opened like a
+        data directory, and shares unchanged files with the engines and with `previous`. Both raise FlushFailed and OSError.
         """
         directory.mkdir(parents=True, exist_ok=True)
         self.lsm.snapshot(directory / LSM_DIRECTORY)
@@ -256,13 +241,7 @@ class Engines:
             engine.close()
 
     def finish_flush(self, tables: LsmWriter | BatchWriter, runs: deque[Pairs], log_offset: int, stamp: int) -> None:
-        """Commits a flush of the memtable to both engines. Raises FlushFailed.
-
-        `runs` has the rows for the B-tree, in short lists, and `tables` has the rows for RocksDB. The method first saves
-        `runs` in a journal file, then commits `tables`, and then writes the B-tree. If a crash comes before the B-tree is
-        written, the restarted node reads the rows from the journal. If `runs` is empty and no earlier flush has left a
-        journal, only RocksDB is written.
-        """
+        """Commits a flush: `tables` has the rows for RocksDB, and `runs` has those for the B-tree. Raises FlushFailed."""
         if not runs and not self._has_journal:
             tables.finish(log_offset, stamp)
             return
@@ -320,10 +299,7 @@ class Engines:
 
 
 class _Writer:
-    """Divides the rows of one flush between RocksDB and the B-tree.
-
-    The rows for the B-tree wait in memory, where the frozen memtable has their records anyway.
-    """
+    """Divides the rows of one flush. Those for the B-tree wait in memory, where the frozen memtable has their records anyway."""
 
     def __init__(self, engines: Engines, tables: LsmWriter | BatchWriter) -> None:
         self._engines = engines
@@ -349,21 +325,14 @@ class _Writer:
 
 
 def encode_journal(runs: Collection[Pairs]) -> Iterator[bytes]:
-    """Yields the bytes of a *journal*, the file that keeps a flush's rows until the B-tree engine has them.
-
-    Each list of rows in `runs` becomes one numbered entry in the format of the commit log. An entry with an empty list marks
-    the end.
-    """
+    """Yields the bytes of a journal: a numbered entry in the log's format for each run, and an empty run to mark the end."""
     for number, run in enumerate([*runs, []]):
         payload = msgspec.msgpack.encode(run)
         yield header(payload, number, 0) + payload
 
 
 def decode_journal(data: bytes, name: str) -> Iterator[tuple[bytes, bytes]]:
-    """Yields the (storage key, record) pairs in the bytes of a journal file, which `encode_journal` has made.
-
-    Raises EngineDamaged if an entry of the file is damaged or missing.
-    """
+    """Yields the rows of a journal. Raises EngineDamaged if an entry is damaged or missing."""
     file_offset = 0
     with suppress(msgspec.DecodeError):
         for number, entry in enumerate(read_entries(data, name)):

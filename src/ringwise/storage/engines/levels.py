@@ -45,10 +45,7 @@ class LevelSizes(NamedTuple):
 
 
 def level_sizes(memtable_bytes: int, room_bytes: int | None = None) -> LevelSizes:
-    """Returns the sizes of RocksDB's levels and files that suit flushes of `memtable_bytes`.
-
-    The sizes are smaller if a compaction may use only `room_bytes` of free space.
-    """
+    """Returns the sizes that suit flushes of `memtable_bytes`, or smaller ones if a compaction may use only `room_bytes`."""
     # As large as the files of level 0 together, or each compaction of them would rewrite many times their size.
     base_bytes = max(_BASE_BYTES_MIN, COMPACTION_FILES // 2 * memtable_bytes)
     file_bytes = min(FILE_BYTES_MAX, base_bytes // 2)
@@ -63,9 +60,7 @@ def level_sizes(memtable_bytes: int, room_bytes: int | None = None) -> LevelSize
 
 
 class Levels:
-    """The SSTables that a RocksDB has at one moment, by level. RocksDB compacts level 0 into the *base level*, the first
-    level below level 0 that is in use.
-    """
+    """The SSTables of a RocksDB at one moment. The *base level* is the first level below level 0 that is in use."""
 
     def __init__(self, tables: Iterable[Table]) -> None:
         self._levels: dict[int, list[Table]] = {}
@@ -88,11 +83,7 @@ class Levels:
         return max(self.top_compaction(base_level), max(deeper, default=0))
 
     def wide_tables(self, limit_bytes: int) -> list[Table]:
-        """Returns the SSTables below level 0 whose compaction would read more than `limit_bytes`.
-
-        A compaction reads the SSTable and the files that it overlaps in the next level. An SSTable that overlaps fewer than
-        two files is left out.
-        """
+        """Returns the SSTables below level 0 that overlap several deeper files, and with them exceed `limit_bytes`."""
         return [
             table
             for tables in self._levels.values()
@@ -102,10 +93,10 @@ class Levels:
         ]
 
     def bytes_below(self, first: bytes, last: bytes) -> int:
-        """Returns the size of the SSTables that would lie directly below a newly ingested file with the keys first..last.
+        """Returns the size of the SSTables that a newly ingested file with the keys first..last would overlap one level deeper.
 
-        RocksDB puts an ingested file just above the topmost level that has keys in the file's range. The result is the size
-        of that level's SSTables in the range. The result is 0 if that level is level 0, or if no level has keys in the range.
+        RocksDB puts it just above the topmost level with keys in its range. If that is level 0, or there is none, the result is
+        0.
         """
         if any(table.first <= last and first <= table.last for table in self._top):
             return 0
@@ -113,10 +104,7 @@ class Levels:
         return next(filter(None, overlaps), 0)
 
     def borders(self, first: bytes, last: bytes, part_bytes: int) -> list[bytes]:
-        """Returns ascending keys that divide the range first..last into parts with about `part_bytes` of SSTables each.
-
-        The files of level 0 do not count.
-        """
+        """Returns ascending keys that divide first..last into parts with about `part_bytes` of SSTables below level 0 each."""
         tables = sorted(table for level in self._levels for table in self._overlap(level, first, last))
         borders = []
         size_bytes = 0

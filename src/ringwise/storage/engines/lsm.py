@@ -107,14 +107,7 @@ _INDEX_SHARE = 100  # an index takes about a hundredth of its file
 
 
 class LsmEngine:
-    """The storage engine `lsm`: a RocksDB in a directory of its own. Methods that `Engine` also has keep the contract given
-    there.
-
-    A *flush* writes the rows of the node's own memtable to this database. Each flush also stores three numbers: `log_offset` is
-    the offset that the flush has reached in the commit log, `stamp` is the greatest timestamp so far, and `btree_offset` is
-    the `log_offset` of the last flush that also wrote to the node's B-tree engine. A *lost range* is a range of keys whose rows
-    were in a damaged block.
-    """
+    """A RocksDB in a directory of its own. Methods that `Engine` also has keep the contract given there."""
 
     # `get_now` uses these. An engine has more attributes than Python finds quickly without slots.
     __slots__ = ("__dict__", "_db", "_page_cache", "damage")
@@ -130,9 +123,7 @@ class LsmEngine:
     ) -> None:
         """Opens or creates the database. Raises EngineDamaged, ForeignDirectory and UnknownFormat.
 
-        At most `open_files_max` SSTables stay open, and others are opened when they are read. The sizes of RocksDB's levels
-        are chosen to suit flushes of `memtable_bytes`. The sizes are reduced if a compaction would not fit into `room_bytes`
-        of free disk space.
+        At most `open_files_max` SSTables stay open. `memtable_bytes` and `room_bytes` set the sizes of the levels (levels.py).
         """
         self._path = Path(path)
         self._staging = self._path / _STAGING
@@ -191,12 +182,8 @@ class LsmEngine:
         return records
 
     def get_now(self, key: bytes) -> bytes | None:
-        """Returns the key's record, or b"" for an absent key. Returns None if the read fails, or might wait long for the
-        disk.
-
-        The method takes no lock against a concurrent reopening of the database. Its calls of RocksDB hold Python's global
-        interpreter lock, so no other thread can close the database during a call. A database that is already closed raises an
-        error, which gives None.
+        """Takes no lock against a reopening: the calls of RocksDB hold the interpreter lock, so no other thread can close the
+        database during one. A database that is already closed raises an error, which gives None.
         """
         # hot path
         try:
@@ -257,10 +244,7 @@ class LsmEngine:
 
     @property
     def margin_bytes(self) -> int:
-        """Returns the part of `reserve_bytes` that is kept for the previous compaction, whose input may still be on the disk.
-
-        It is 0 unless the levels were made smaller to fit the disk (levels.py).
-        """
+        """Returns the part of `reserve_bytes` for the previous compaction's input, or 0 if the levels have their full size."""
         room_bytes = self._sizes.room_bytes
         return room_bytes // 2 if room_bytes < min(self._reserve_bytes_max, self.table_bytes) else 0
 
@@ -383,10 +367,7 @@ class LsmEngine:
             shutil.rmtree(directory, ignore_errors=True)  # else the next start removes it
 
     def give_up_lost(self) -> None:
-        """Accepts durably that the rows in the lost ranges are gone. From now on, these rows count as absent.
-
-        The node rebuilds its Merkle trees, key counts and expiry index at its next start. Raises FlushFailed.
-        """
+        """Makes the rows of lost ranges count as absent, durably. The next start rebuilds the summaries. Raises FlushFailed."""
         self.damage.set_lost([ALL_SUMMARIES])
         self.flush().finish(self.log_offset, self.stamp)
 
@@ -397,9 +378,7 @@ class LsmEngine:
             return False
 
     def snapshot(self, directory: Path) -> None:
-        """Creates `directory` as a copy of the database that shares the present SSTables through hard links. Raises
-        FlushFailed.
-        """
+        """Creates `directory` as a copy of the database, with hard links to the present SSTables. Raises FlushFailed."""
         with self._lock, flushing():
             self._flush_memtable()
             link_snapshot(self._path, directory, _tables_in)
@@ -410,20 +389,16 @@ class LsmEngine:
             self._db.close()
 
     def read_for_ingest(self, file: Path, first_key: bytes) -> None:
-        """Reads a newly written SSTable into the system's page cache. Also reads the blocks of other SSTables that `ingest`
-        needs to choose the new file's level.
+        """Reads a new SSTable into the page cache, and also the blocks of other SSTables that `ingest` needs to choose its level.
 
-        RocksDB drops a file that it has written from the page cache. But this file has the newest records, which clients are
-        likely to read. Reading the file costs little extra, because the next compaction would read it anyway.
+        RocksDB drops a file that it has written from the page cache, but clients are likely to read these newest records.
         """
         read_whole(str(file))
         with self._lock:
             self._ahead.read(first_key, _META_KEY, 0)
 
     def ingest(self, files: Mapping[Path, Span], log_offset: int, stamp: int, btree_offset: int) -> None:
-        """Adds the SSTables of a flush to the database atomically. `files` maps the path of each SSTable to its first and
-        last key. After a failure, the caller must not delete those that are in `kept_files`.
-        """
+        """Adds the SSTables of a flush atomically. After a failure, the caller must not delete those that are in `kept_files`."""
         self._resume()
         with self._lock, self._noting_failure():
             for first, last in files.values():
@@ -440,11 +415,7 @@ class LsmEngine:
             self._compact_if_room()
 
     def write(self, batch: WriteBatch, log_offset: int, stamp: int, btree_offset: int) -> None:
-        """Writes the rows of a flush to RocksDB's own memtable atomically, and has RocksDB write that memtable to disk.
-
-        The method holds Python's global interpreter lock while it copies the rows of `batch`, but not while it waits for the
-        disk.
-        """
+        """Writes a flush atomically through RocksDB's memtable. Only the copy of the rows holds the interpreter lock."""
         self._resume()
         with self._lock, self._noting_failure():
             self._db.write(batch, self._unlogged)
@@ -455,11 +426,7 @@ class LsmEngine:
     def meta_rows(
         self, log_offset: int, stamp: int, btree_offset: int, newly_lost: Sequence[LostRange] = ()
     ) -> dict[bytes, bytes]:
-        """Returns the rows of metadata that each flush writes last, in ascending order of their keys.
-
-        One row has `log_offset`, `stamp` and `btree_offset`. A second row has the lost ranges, including `newly_lost`, if
-        there are any. A third row has the size of each hash slot's largest record, if any record is large.
-        """
+        """Returns the ascending rows that each flush writes last: its three numbers, any lost ranges, and any record sizes."""
         lost = [*self.damage.lost, *newly_lost]
         meta = _meta.pack(FORMAT if lost else _WHOLE_FORMAT, log_offset, stamp) + btree_offset.to_bytes(8, "big")
         rows = {_META_KEY: meta}
@@ -470,11 +437,7 @@ class LsmEngine:
         return rows
 
     def _number(self, name: str) -> int:
-        """Returns the value of RocksDB's integer property `name`.
-
-        While the database is closed, the method returns the last known value. It does not wait for the reopening, because
-        that would block the event loop.
-        """
+        """Returns an integer property of RocksDB. During a reopening, it returns the last known value instead of waiting."""
         with self._lock.unless_exclusive() as is_held:
             if is_held and self._is_open:
                 self._numbers[name] = self._db.property_int_value(name) or 0
@@ -492,9 +455,8 @@ class LsmEngine:
         self._is_open = True
 
     def _start_compactions(self) -> None:
-        """Turns automatic compactions on if the disk has room for them. Raises EngineDamaged if RocksDB fails meanwhile.
-
-        Before that, the method moves or splits the SSTables whose compaction would not fit on the disk.
+        """Moves or splits the SSTables whose compaction would not fit on the disk, and then turns automatic compactions on if
+        there is room. Raises EngineDamaged.
         """
         try:
             has_shrunk = self._shrink_level_0()
@@ -508,9 +470,7 @@ class LsmEngine:
             raise EngineDamaged(f"the storage engine in {self._path} does not open: {error}") from error
 
     def _shrink_level_0(self) -> bool:
-        """Moves SSTables from level 0 to level 1 one at a time, until the compaction of level 0 fits on the disk
-        (compactions.py). Returns whether any file was moved.
-        """
+        """Moves SSTables out of level 0 one by one, until its compaction fits on the disk. Returns whether any was moved."""
         has_shrunk = False
         while self._compactions.should_shrink_level_0():
             is_ready = self._compactions.empty_upper_levels()
@@ -566,13 +526,12 @@ class LsmEngine:
             probe.unlink(missing_ok=True)
 
     def _reopen(self, pause: bool, while_closed: Callable[[], None] = lambda: None) -> None:
-        """Closes the database, calls `while_closed`, and opens the database again. Automatic compactions stay off until the
-        next flush, or with `pause` until `reclaim`.
+        """Closes the database, calls `while_closed`, and opens it again. A flush that has failed may then turn out to be
+        complete.
 
-        Closing loses the range deletions that RocksDB has only in memory, so the method repeats them. A flush that has failed
-        may turn out to be complete. If the database does not open for writing, the method opens it read-only, and raises the
-        error. Without closing anything, it raises OSError if the disk takes no writes, and TimeoutError if other threads keep
-        using the database.
+        Automatic compactions stay off until the next flush, or with `pause` until `reclaim`. The range deletions that closing
+        loses are repeated. If the database does not open for writing, it is opened read-only, and the error is raised. Without
+        closing anything, it raises OSError if the disk takes no writes, and TimeoutError if other threads keep the lock.
         """
         self._check_disk()
         with self._lock.exclusive():
@@ -599,9 +558,8 @@ class LsmEngine:
 
     @contextmanager
     def _noting_failure(self) -> Iterator[None]:
-        """Catches an error of the `with` block, notes what it calls for, and raises it again. Hold the lock.
+        """Notes the damaged SSTables or the stop of RocksDB that an error of the block shows, and raises it again. Hold the lock.
 
-        The damaged SSTables that the error names are added to `damage`, and a RocksDB that has stopped is due for a reopening.
         This also reveals what a background compaction has met, because RocksDB repeats its error on each later write.
         """
         try:
@@ -616,9 +574,7 @@ class LsmEngine:
 
     @contextmanager
     def _reading(self) -> Iterator[None]:
-        """Keeps other threads from reopening the database during the `with` block, and turns any error of the block into
-        ReadFailed.
-        """
+        """Keeps other threads from reopening the database during the block, and turns any error of the block into ReadFailed."""
         try:
             with self._lock:
                 yield
@@ -658,9 +614,7 @@ class LsmEngine:
                 config.unlink()
 
     def _read_meta(self) -> tuple[int, int, int]:
-        """Returns the `log_offset`, `stamp` and `btree_offset` that the last flush has stored. Also loads the lost ranges
-        into `damage`.
-        """
+        """Returns the last flush's `log_offset`, `stamp` and `btree_offset`, and loads the lost ranges into `damage`."""
         try:
             (meta,) = self.get_many([_META_KEY])
             if meta.startswith(FORMAT.to_bytes(2)):
@@ -685,11 +639,8 @@ class LsmEngine:
 
 @contextmanager
 def _links_to(path: Path) -> Iterator[str]:
-    """Provides a temporary directory with symbolic links to the files of the RocksDB in `path`, except rocksdict's config
-    file.
-
-    The library rocksdict writes its config file even when it opens a database read-only. Opening the temporary directory
-    instead leaves `path` unchanged. Staged files stand in for the SSTables that a failed ingestion has removed.
+    """Provides a temporary directory with symbolic links to a RocksDB's files, because rocksdict writes its config file even when
+    it opens a database read-only. Staged files stand in for the SSTables that a failed ingestion has removed.
     """
     with TemporaryDirectory(prefix="ringwise-") as directory:
         for file in path.absolute().glob("*"):

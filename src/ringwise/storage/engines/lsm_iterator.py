@@ -44,10 +44,7 @@ class ReadAhead:
         return self.db.property_int_value("rocksdb.current-super-version-number") or 0
 
     def read(self, start: bytes, end: bytes, size_bytes: int) -> bytes:
-        """Reads about `size_bytes` of each level into the page cache, from the key `start` on.
-
-        Returns the key, at most `end`, below which an iterator now needs no disk.
-        """
+        """Reads about `size_bytes` of each level from `start` on. Returns the key, at most `end`, that all have reached."""
         inside: list[bytes] = []
         now_s = monotonic()
         for tables in self.levels().runs:
@@ -82,10 +79,9 @@ class ReadAhead:
 
 
 class LsmIterator:
-    """Iterates over the keys below `end` in ascending order, in stretches that it first reads into the page cache.
+    """Iterates over the keys below `end` in ascending order. Call `seek` first.
 
-    Call `seek` first. `key`, `value` and `next` are rocksdict's own, and `key` returns None at the end of a stretch. `valid`
-    then begins the next stretch, and raises if it meets damage.
+    `key` returns None at the end of a stretch. `valid` then begins the next stretch, and raises if it meets damage.
     """
 
     key: Callable[[], bytes]
@@ -93,11 +89,7 @@ class LsmIterator:
     next: Callable[[], None]
 
     def __init__(self, ahead: ReadAhead, end: bytes, reads_much: bool = False) -> None:
-        """Makes the iterator, and reads nothing yet.
-
-        With `reads_much`, each `seek` begins a long stretch. For a caller that reads many rows, one long stretch is cheaper
-        than many short ones, even if the caller skips some of its rows.
-        """
+        """With `reads_much`, each `seek` begins a long stretch, which is cheaper for a caller that reads many rows."""
         self._ahead = ahead
         self._first_bytes = BYTES_MAX // 2 if reads_much else FIRST_BYTES
         self._end = end
@@ -119,10 +111,7 @@ class LsmIterator:
         return True
 
     def close(self) -> None:
-        """Releases RocksDB's iterator, because the database cannot close while an iterator exists.
-
-        Without this call, the traceback of an error could keep the iterator alive.
-        """
+        """Releases RocksDB's iterator, which an error's traceback could keep alive. The database cannot close while it exists."""
         vars(self).clear()
 
     def _begin(self, start: bytes, size_bytes: int) -> None:

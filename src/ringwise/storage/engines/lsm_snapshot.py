@@ -22,10 +22,9 @@ _NO_LINKS = {errno.EXDEV, errno.ENOTSUP, errno.EPERM}
 
 
 def link_snapshot(source: Path, directory: Path, tables_in: Callable[[Path], Collection[str]]) -> None:
-    """Creates `directory` as a durable copy of the RocksDB in `source`, with hard links to the SSTables. Raises OSError.
+    """Creates `directory` as a durable copy of the rows that the RocksDB in `source` has flushed. Raises OSError.
 
-    The copy has only the rows that RocksDB has flushed. Compactions may run in `source` meanwhile. `tables_in` gets a
-    directory, and returns the names of the SSTables that RocksDB's manifest there lists.
+    Compactions may run meanwhile. `tables_in` returns the names of the SSTables that the manifest in a directory lists.
     """
     directory.mkdir()
     manifest = None
@@ -59,10 +58,7 @@ def _manifest_of(source: Path) -> tuple[str, bytes]:
 
 
 def _share(table: Path, target: Path) -> None:
-    """Makes `target` a hard link to the SSTable, or a copy if the file system has no hard links.
-
-    An existing target stays if it has the same size, and is replaced otherwise.
-    """
+    """Makes `target` a hard link to the SSTable, or else a copy. An existing target of the same size stays."""
     if target.exists() and target.stat().st_size == table.stat().st_size:
         return
     target.unlink(missing_ok=True)

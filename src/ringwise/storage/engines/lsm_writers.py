@@ -60,11 +60,7 @@ class LsmWriter:
             self._write(records)
 
     def replacement(self) -> BatchWriter | None:
-        """Times one fsync, and returns a BatchWriter to replace this writer if the disk is slow. Otherwise returns None.
-
-        The disk counts as slow if the fsync takes longer than both _SLOW_SYNC_S and the estimated time that a BatchWriter
-        needs for all rows.
-        """
+        """Times one sync, and returns a BatchWriter if that takes longer than both _SLOW_SYNC_S and a batch of all rows would."""
         began_s = perf_counter()
         with flushing():
             sync_path(self._stem.parent)
@@ -101,13 +97,10 @@ class LsmWriter:
                 del writer[key]
 
     def _ends_range(self, records: Sequence[tuple[bytes, bytes]]) -> bool:
-        """Returns whether `records` should begin a new SSTable. Call it for all rows of the flush in order, because it tracks
-        their hash slots.
+        """Returns whether `records` should begin a new SSTable. Call it for all rows of the flush in order.
 
-        A flush has the rows of data first, and then the rows of metadata (Merkle trees, key counts and expiry index). The
-        result is True only for the first rows of metadata, and only if the data was large and came from a narrow range of
-        slots. That happens when slots move to this node (T4). Without the metadata, the file with the data overlaps few other
-        files, so RocksDB puts it into a deep level at once.
+        The summaries get a file of their own after much data from a narrow range of slots, as when slots move here (T4). The file
+        with the data then overlaps few others, so RocksDB puts it into a deep level at once.
         """
         if not records or records[0][0] < SUMMARY_KEYS:
             self._slots += [int.from_bytes(key[:2]) for key, _ in (*records[:1], *records[-1:])]

@@ -56,11 +56,9 @@ class _Entry(msgspec.Struct, gc=False):
 
 
 class MemoryBucket:
-    """Keeps the compressed records of one bucket with the engine `memory`, which is a cache, and chooses the entries to
-    evict.
+    """The entries of one `memory` bucket. FLUSHDB replaces this object by a new one.
 
-    The entries are spread over several dictionaries, the *shards*, and several hash slots share one shard. A key without an
-    entry may still be in the *rest of the store*: the memtable and the disk. FLUSHDB replaces this object by a new one.
+    A key without an entry may still be in the *rest of the store*: the memtable and the disk.
     """
 
     def __init__(self, rules: BucketRules, is_empty: bool, to_train: list[MemoryBucket]) -> None:
@@ -99,11 +97,7 @@ class MemoryBucket:
             entry.rank = self._victim_rank + entry.uses
 
     def put(self, slot: int, row_key: bytes, record: bytes) -> None:
-        """Stores the record as the key's entry, and notes a use of the key.
-
-        The record b"" removes the entry instead. The record of a linearizable key also removes the entry. Such a key must
-        never be evicted, so only the rest of the store keeps it.
-        """
+        """Stores the record, and notes a use. The record b"", or that of a linearizable key, removes the key's entry instead."""
         shard = self._shards[slot % SHARDS]
         entry = shard.get(row_key)
         if not record or is_linearizable(record):
@@ -153,10 +147,7 @@ class MemoryBucket:
 
 
 class MemoryEngine:
-    """Keeps one store's buckets with the engine `memory`. These are caches that have all their records in memory.
-
-    Their records are also flushed to disk. That copy is the bucket's *snapshot*, which is loaded after a restart.
-    """
+    """The `memory` buckets of one store."""
 
     def __init__(
         self,
@@ -179,11 +170,7 @@ class MemoryEngine:
         self._loading = 0  # the listing and the reads of a page that are under way
 
     def set_buckets(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:
-        """Sets which `memory` buckets exist. `rules` maps the key prefix of each bucket to the bucket's settings.
-
-        A bucket that is missing from `rules` is freed in the background. A newly listed bucket loads its snapshot, unless its
-        prefix is in `fresh`, which names the buckets that have no rows yet.
-        """
+        """Sets which buckets exist, by prefix. A new one loads its snapshot, unless it is `fresh` and so has no rows yet."""
         self._ended += [self.buckets.pop(prefix) for prefix in list(self.buckets) if prefix not in rules]
         for prefix, each in rules.items():
             if prefix not in self.buckets:
@@ -199,10 +186,9 @@ class MemoryEngine:
                 bucket.put(slot, row_key, record)
 
     def as_logged(self, chunk: bytes) -> bytes:
-        """Returns the encoded batch of writes `chunk` as the commit log is to store it.
+        """Returns the chunk with each write to a bucket whose log is off replaced by a removal, unless its key is linearizable.
 
-        Each write to a `memory` bucket whose logging is off is replaced by a removal of the key. So a crash loses such a key,
-        and does not bring an old value back. Writes to linearizable keys are still logged with their records.
+        So a crash loses such a key, and does not bring an old value back.
         """
         if not any(prefix in chunk for prefix in self.unlogged):
             return chunk
@@ -223,11 +209,7 @@ class MemoryEngine:
         return bool(self._ended or self._to_load)
 
     def background(self) -> None:
-        """Does a small portion of each kind of background work.
-
-        It frees some entries of a bucket that was removed or emptied. It has a worker thread train compression dictionaries.
-        It begins to load the next rows of a snapshot.
-        """
+        """Frees some entries of an ended bucket, has dictionaries trained, and begins to load the next rows of a snapshot."""
         if self._ended:
             ended = self._ended[-1]
             for entry in ended.entries[: -FREE_ENTRIES - 1 : -1]:

@@ -37,11 +37,7 @@ class RecordSizes:
         return self._units[_slot_of(key)] > 0
 
     def first_of(self, keys: Sequence[bytes]) -> Sequence[bytes]:
-        """Returns as many of the first `keys` as one read of the storage engine should fetch.
-
-        Each record is assumed to be as large as the largest in its slot. The result ends with the key at which the total
-        reaches READ_BYTES.
-        """
+        """Returns as many of the first `keys` as reach READ_BYTES, if each record is as large as the largest of its slot."""
         left = READ_BYTES // UNIT_BYTES
         for count, key in enumerate(keys if self.has_large else (), 1):
             left -= self._units[_slot_of(key)]

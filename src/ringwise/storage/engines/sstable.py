@@ -28,10 +28,9 @@ _UNREADABLE = OSError, IndexError, ValueError, OverflowError, struct_error, zsta
 
 
 def read_blocks(path: str, start: bytes, size_bytes: int) -> bytes | None:
-    """Reads the SSTable's blocks from the key `start` on into the page cache: about `size_bytes`, and at least two blocks.
+    """Reads about `size_bytes` of the SSTable from the key `start` on, and at least two blocks, into the page cache.
 
-    Returns a key behind `start` up to which an iterator can now advance without reading the disk. Returns None if the read
-    has reached the end of the file, or has failed.
+    Returns a key behind `start` up to which an iterator needs no disk, or None at the end of the file or after a failure.
     """
     with suppress(*_UNREADABLE), _opened(path) as file:
         top = _top_level(path)
@@ -131,20 +130,14 @@ def _decode_index(stored: bytes) -> _Index:
 
 
 def _extent(data: bytes, at: int) -> tuple[tuple[int, int], int]:
-    """Decodes the RocksDB block handle (an offset and a size) that begins at `data[at]`.
-
-    Returns the block's (begin, end) in the file, and the index in `data` that follows the handle.
-    """
+    """Decodes the block handle at `data[at]`. Returns the block's (begin, end) in the file, and the index behind the handle."""
     offset, at = _number(data, at)
     size, at = _number(data, at)
     return (offset, offset + size + _TRAILER_BYTES), at
 
 
 def _number(data: bytes, at: int) -> tuple[int, int]:
-    """Decodes the varint that begins at `data[at]`. Returns the number, and the index in `data` that follows the varint.
-
-    A varint has seven bits of the number in each byte, the lowest bits first.
-    """
+    """Decodes the varint at `data[at]`, and returns it with the index that follows it."""
     number = shift = 0
     while data[at] & 0x80:
         number = number | (data[at] & 0x7F) << shift
@@ -154,10 +147,7 @@ def _number(data: bytes, at: int) -> tuple[int, int]:
 
 
 def _from_lz4(data: bytes, at: int) -> bytes:
-    """Decompresses the LZ4 block that begins at `data[at]`. The output stops at about _INDEX_BYTES_MAX bytes.
-
-    An LZ4 block alternates between literal bytes and instructions to copy earlier output.
-    """
+    """Decompresses the LZ4 block at `data[at]`, up to about _INDEX_BYTES_MAX bytes."""
     plain = bytearray()
     while len(plain) <= _INDEX_BYTES_MAX:
         literal = data[at] >> 4

@@ -40,10 +40,9 @@ class Finding:
 
 
 def check_directory(path: Path, progress: Progress) -> list[Finding]:
-    """Looks for damage in a data directory, a backup, or the snapshot of one node. Returns a report on each checked part.
+    """Returns a finding for each part of a data directory, a backup, or the snapshot of one node.
 
-    `progress` is called with the hash slot that is being read. Raises StorageError, TopologyTooNew or PermissionError if the
-    check is impossible, for example because a node runs on the directory.
+    Raises StorageError, TopologyTooNew or PermissionError if it cannot check, for example because a node runs there.
     """
     for file in path.rglob("*"):  # an engine would report it as damage
         if file.name != "lost+found" and not os.access(file, os.R_OK):
@@ -61,12 +60,7 @@ def check_directory(path: Path, progress: Progress) -> list[Finding]:
 
 @contextmanager
 def _checking(findings: list[Finding], part: str, remedy: str) -> Iterator[Finding]:
-    """Appends a new `Finding`, the report on one `part` of a directory, to `findings`. Yields that finding to the `with`
-    block.
-
-    If the block raises an error that shows damage, the error's message and `remedy` are stored in the finding. The error is
-    then suppressed, so that the caller goes on to check the other parts.
-    """
+    """Appends a finding and yields it. If the block raises an error that shows damage, the finding gets it, and `remedy`."""
     finding = Finding(part)
     findings.append(finding)
     try:

@@ -21,11 +21,7 @@ ENTRY = Struct(f">{SECTION_BYTES}sQ")
 
 
 def sections_in(contents: bytes, slots: range) -> dict[bytes, int]:
-    """Returns the entries of a snapshot's encoded table of `contents` that belong to these hash slots, in ascending order.
-
-    The table has one hash for the rows of each bucket in each slot. The result maps the rows' key prefix (slot and bucket) to
-    that hash.
-    """
+    """Returns the hash of each section in these slots, in ascending order, by the prefix of the section's storage keys."""
     entries = range(0, len(contents), ENTRY.size)
     first, end = (
         ENTRY.size * bisect_left(entries, slot.to_bytes(2), key=lambda at: contents[at : at + 2])
@@ -39,10 +35,9 @@ def bucket_of(section: bytes) -> bytes:
 
 
 def key_ranges(sections: Iterable[bytes], wanted: Container[bytes]) -> list[tuple[bytes, bytes]]:
-    """Returns the (start, end) ranges of storage keys that cover the `wanted` sections.
+    """Returns the ranges of storage keys that cover the `wanted` ones of all `sections`, which ascend.
 
-    A *section* is the rows of one bucket in one hash slot, and is named by the rows' key prefix. `sections` has all existing
-    sections in ascending order. Wanted sections that are neighbours there share one range, which saves seeks.
+    Wanted neighbours share one range, which saves seeks.
     """
     runs = [list(run) for is_wanted, run in groupby(sections, wanted.__contains__) if is_wanted]
     return [(run[0], behind(run[-1])) for run in runs]

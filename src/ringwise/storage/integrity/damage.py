@@ -28,13 +28,7 @@ def damaged_tables(error: BaseException) -> frozenset[int]:
 
 
 class Damage:
-    """Records a storage engine's damaged files, and its *lost ranges*: the ranges of keys whose rows were in damaged blocks.
-
-    A key that is not found in a lost range is unknown, and must not count as absent. Hints (of hinted handoff) are the
-    exception, because no other replica could restore them.
-
-    Several threads use this object, so the values of its attributes are replaced, and never changed in place.
-    """
+    """An engine's damaged files and lost ranges. Several threads use it, so its values are replaced, and never changed."""
 
     def __init__(self) -> None:
         self.tables: frozenset[int] = frozenset()  # SSTables that wait for `Engine.salvage`
@@ -56,30 +50,19 @@ class Damage:
         return any(each.covers(key) for each in self.lost)
 
     def check_records(self, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        """Raises BlockDamaged if a read has found no record for a key that lies in a lost range. The keys of hints never
-        raise.
-
-        `records` has the read's result for each of the `keys`, with b"" for a key that was not found.
-        """
+        """Raises BlockDamaged if a key in a lost range, other than a hint, was not found, which `records` shows by b""."""
         for key, record in zip(keys, records, strict=True) if self.lost else ():
             if not record and not key.startswith(HINTS.prefix, 2):
                 self.check_range(key, key + b"\0")
 
     def check_range(self, start: bytes, end: bytes) -> None:
-        """Raises BlockDamaged if the keys start <= key < end overlap a lost range. A range that had only metadata does not
-        count.
-        """
+        """Raises BlockDamaged if the keys start <= key < end overlap a lost range that had more than metadata."""
         for each in self.lost:
             if start < each.end and each.start < end and each.slots:
                 raise _unknown(each)
 
     def check_walk(self, live: Collection[bytes], start: int, end: int, wanted: bytes) -> None:
-        """Raises BlockDamaged if a scan with `Engine.rows` touches a hash slot that overlaps a lost range.
-
-        The scan goes from `start` up to `end`, which are numbers made of a slot and a key's hash. `wanted` has a nonzero byte
-        for each scanned slot; b"" means all slots. `live` has the key prefixes of the scanned buckets. A scan that reads only
-        hints never raises.
-        """
+        """Raises BlockDamaged if `Engine.rows` with these arguments touches a slot of a lost range. Hints never raise."""
         if self.lost and any(prefix != HINTS.prefix for prefix in live):
             first, last = slots_of_range(start, end)
             for each in self.lost:

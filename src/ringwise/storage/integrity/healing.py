@@ -29,12 +29,7 @@ SLOTS_AT_ONCE = 1024
 
 
 class Healing:
-    """Repairs a store whose storage engine has damaged files.
-
-    First, a *salvage* removes the damaged files, and keeps their readable rows. The ranges of keys that were unreadable are
-    the *lost ranges*. Then a *refill* fetches the rows of each lost range from other replicas. The class implements `Losses`
-    (core/local/lost_range.py).
-    """
+    """The implementation of `Losses` of core/local/lost_range.py."""
 
     def __init__(
         self,
@@ -83,11 +78,7 @@ class Healing:
         self._end_after_flush(self._noticed, lost)
 
     def step(self, is_flushing: bool) -> None:
-        """Does the next small piece of the repair, if any is due: starts a salvage, or continues to prepare the refill of
-        lost ranges.
-
-        No salvage starts while `is_flushing` says that a flush of the memtable runs.
-        """
+        """Starts a salvage unless a flush runs, or prepares a little more of the refill of lost ranges, if either is due."""
         damage = self._damage
         self.is_preparing = False
         if damage.incurable:
@@ -125,12 +116,9 @@ class Healing:
         )
 
     def _prepare_refill(self) -> Iterator[None]:
-        """Prepares each lost range for its refill, and then adds the range to `to_refill`. This generator yields after each
-        small piece of work.
+        """Prepares each lost range, adds it to `to_refill`, and yields now and then.
 
-        It marks the Merkle trees and key counts of the range's hash slots as unknown. They stay unknown until the refill is
-        complete, because computing them needs a scan, and a scan of a lost range fails. It also copies the range's cached
-        records into the memtable, so that a flush stores them again.
+        The summaries of its slots become unknown. They stay so until the refill is complete, because a scan of the range fails.
         """
         for lost in self._damage.lost:
             has_summaries = lost.end > SUMMARY_KEYS

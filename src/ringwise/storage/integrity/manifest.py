@@ -47,10 +47,7 @@ class _Listed(NamedTuple):
 
 
 def check_manifest(file: Path) -> None:
-    """Raises EngineDamaged if a record of RocksDB's manifest has one of the types that are meant for recycled log files.
-
-    One flipped bit can give a record such a type, and RocksDB would then hang while it opens the database.
-    """
+    """Raises EngineDamaged if a flipped bit has given a record the type of a recycled log, on which RocksDB would hang."""
     with file.open("rb") as stream:
         while block := stream.read(BLOCK_BYTES):
             if any(kind in _RECYCLED_TYPES for kind, _ in _records(block)):
@@ -58,10 +55,9 @@ def check_manifest(file: Path) -> None:
 
 
 def without_tables(manifest: bytes, levels: Mapping[int, int], next_number: int) -> bytes:
-    """Returns the bytes of a RocksDB manifest with an appended edit that removes some SSTables from the database.
+    """Returns the manifest with an edit that removes some SSTables, and numbers new files from `next_number` on.
 
-    `levels` maps the file number of each SSTable to remove to that SSTable's level. The edit also makes RocksDB number new
-    files from `next_number` on.
+    `levels` has the level of each SSTable to remove, by its file number.
     """
     numbers = [_NEXT_FILE_NUMBER, next_number]
     for number, level in sorted(levels.items()):
@@ -70,10 +66,9 @@ def without_tables(manifest: bytes, levels: Mapping[int, int], next_number: int)
 
 
 def with_oldest_in_level_1(manifest: bytes) -> bytes | None:
-    """Returns the bytes of a RocksDB manifest with an appended edit that moves the oldest SSTable of level 0 into level 1.
+    """Returns the manifest with an edit that moves the oldest SSTable of level 0 into level 1, which must be empty.
 
-    Level 1 must be empty. Returns None if level 0 is empty, or if the manifest has a kind of field that this parser does not
-    know.
+    Returns None if level 0 is empty, or if the manifest has an unknown kind of field.
     """
     tables = [each for each in _listed_in(manifest) or () if each.level == 0]
     if not tables:
@@ -90,10 +85,9 @@ def manifest_in(directory: Path) -> Path:
 
 
 def tables_in(manifest: bytes) -> list[Table] | None:
-    """Returns the SSTables that the bytes of a RocksDB manifest list. The `path` of each result is only a file name.
+    """Returns the listed SSTables, with file names for paths, or None if the manifest cannot be parsed.
 
-    Returns None if the manifest cannot be parsed, because it is cut short or damaged, or has an unknown kind of field. The
-    manifest's checksums are not verified.
+    The manifest's checksums are not verified.
     """
     try:
         listed = _listed_in(manifest)
@@ -103,11 +97,10 @@ def tables_in(manifest: bytes) -> list[Table] | None:
 
 
 def session_ids_in(manifest: bytes) -> dict[str, bytes]:
-    """Returns the end of the *session ID* of each SSTable that the bytes of a RocksDB manifest list, by file name.
+    """Returns the end of the *session ID* of each listed SSTable by file name, or nothing if the manifest is damaged.
 
-    Each `SstFileWriter` draws its own session ID, and stores it as text in its file. The manifest has it as the beginning of the
-    file's unique ID (table/unique_id.cc). Like RocksDB, the function ignores a half-written last edit. The result is empty if
-    the manifest is damaged otherwise.
+    Each `SstFileWriter` draws its own ID, and stores it as text in its file. The manifest has it as the beginning of the file's
+    unique ID (table/unique_id.cc). Like RocksDB, the function ignores a half-written last edit.
     """
     try:
         listed = _listed_in(manifest[: _end_of_whole_edits(manifest)]) or ()
@@ -149,10 +142,7 @@ def _table_of(listed: _Listed) -> Table:
 
 
 def _listed_in(manifest: bytes) -> list[_Listed] | None:
-    """Returns the SSTables that the bytes of a RocksDB manifest list, or None if the manifest has an unknown kind of field.
-
-    The manifest must not end in a half-written edit.
-    """
+    """Returns the listed SSTables, or None after an unknown kind of field. The manifest must not end in a half-written edit."""
     tables: dict[tuple[int, int], _Listed] = {}
     fields = b"".join(_parts(manifest))
     stream = BytesIO(fields)
@@ -187,10 +177,7 @@ def _parts(manifest: bytes) -> Iterator[bytes]:
 
 
 def _read_description(stream: BytesIO) -> dict[int, bytes]:
-    """Reads past the description of a new SSTable in a RocksDB manifest, and returns its tagged fields by their tags.
-
-    These follow the file's size, its first and last key, and its lowest and highest sequence number.
-    """
+    """Reads past a new SSTable's size, its first and last key and two sequence numbers, and returns its fields by their tags."""
     for read in _read_number, _read_string, _read_string, _read_number, _read_number:
         read(stream)
     fields = {}
@@ -232,9 +219,6 @@ def _varint(number: int) -> bytes:
 
 
 def _checksum(data: bytes) -> int:
-    """Returns the CRC-32C of the data, with the rotation and the offset that RocksDB applies before it stores a CRC.
-
-    The function works bit by bit, without a lookup table, because its callers pass only a few bytes.
-    """
+    """Returns the CRC-32C of the data, masked as RocksDB stores it."""
     crc = _crc32c(data)
     return ((crc >> 15 | crc << 17) + _MASK_DELTA) & _U32

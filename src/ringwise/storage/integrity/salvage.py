@@ -40,15 +40,10 @@ Row = tuple[bytes, bytes]  # b"" removes the key
 
 
 class Salvage:
-    """One attempt to replace a damaged RocksDB, the *original*, by a *copy* that has all readable rows, but not the damaged
-    files.
-
-    The attribute `lost` collects the *lost ranges*: the ranges of keys in which the original cannot be read. The methods
-    raise OSError, EngineDamaged, and the bare Exception of rocksdict.
-    """
+    """One attempt at a salvage. The methods raise OSError, EngineDamaged, and the bare Exception of rocksdict."""
 
     def __init__(self, original: Rdict, path: Path, directory: Path, options: Options) -> None:
-        """Sets up the salvage of the `original` database in `path`. The copy is made in `directory`, which the caller removes."""
+        """The original is in `path`. The copy is made in `directory`, which the caller removes."""
         self.lost: list[LostRange] = []
         self._original = original
         self._path = path
@@ -56,10 +51,9 @@ class Salvage:
         self._options = options
 
     def prepare(self, tables: frozenset[int], meta: Callable[[list[LostRange]], Mapping[bytes, bytes]]) -> None:
-        """Makes the copy. It leaves out the SSTables whose file numbers are in `tables`, and any others that prove damaged
-        meanwhile.
+        """Makes the copy without the SSTables whose numbers are in `tables`, and without any others that prove damaged.
 
-        The function `meta` is called with the lost ranges, and returns rows of metadata to add to the copy.
+        `meta` gets the lost ranges, and returns rows of metadata to add to the copy.
         """
         while True:
             try:
@@ -71,9 +65,7 @@ class Salvage:
                 tables |= damaged_tables(error)
 
     def install(self) -> None:
-        """Puts the copy in the place of the original, which must be closed. RocksDB later deletes the original's files that
-        the copy does not use.
-        """
+        """Puts the copy in the place of the closed original. RocksDB later deletes the files that the copy does not use."""
         for file in (*self._directory.glob("*.sst"), manifest_in(self._directory)):
             target = self._path / file.name
             if not (target.exists() and target.samefile(file)):
@@ -96,10 +88,7 @@ class Salvage:
                 copy.flush()
 
     def _link_without(self, tables: frozenset[int]) -> list[tuple[bytes, bytes]]:
-        """Fills the copy's directory with hard links to the original's SSTables, and with a manifest that lacks `tables`.
-
-        Returns the ranges of keys that the removed SSTables span, in ascending order and without overlaps.
-        """
+        """Links the original's files into the copy, except `tables`. Returns the disjoint key ranges that these span."""
         manifest = b""
         while manifest != (latest := (source := manifest_in(self._path)).read_bytes()):  # a compaction has ended
             manifest = latest
@@ -123,10 +112,7 @@ class Salvage:
         return spans
 
     def _differences(self, copy: Rdict, start: bytes, end: bytes) -> Iterator[Row]:
-        """Yields the (key, value) writes that make the copy equal to the original for the keys from `start` up to `end`.
-
-        A write with the value b"" deletes its key.
-        """
+        """Yields the rows that make the copy equal to the original from `start` up to `end`."""
         originals = self._readable_rows(start, end)
         behind_all = (end, b"")
         original = next(originals, behind_all)
@@ -145,8 +131,7 @@ class Salvage:
     def _look_up(self, key: bytes) -> bytes:
         """Returns the original's value for a key in a lost range, or b"" if the key is absent or cannot be read.
 
-        Such a read can succeed without the damaged block: a newer SSTable may have the key, or the damaged file's Bloom
-        filter may show that the key is not in that file.
+        The read needs no damaged block if a newer SSTable has the key, or if the damaged file's Bloom filter rules it out.
         """
         try:
             (value,) = self._original.get([key]) or []
@@ -157,10 +142,7 @@ class Salvage:
         return value or b""
 
     def _readable_rows(self, start: bytes, end: bytes) -> Iterator[Row]:
-        """Yields the original's readable rows from `start` to `end`.
-
-        Each range that cannot be read is added to `lost` before the next row is yielded.
-        """
+        """Yields the original's readable rows, and adds each unreadable range to `lost` before it yields the next row."""
         while start < end:
             try:
                 for row in _rows(self._original, start, end):
@@ -174,10 +156,7 @@ class Salvage:
             start = self.lost[-1].end
 
     def _end_of_damage(self, start: bytes, end: bytes) -> bytes:
-        """Returns the first key behind `start` from which the original can be read again, or `end` if there is none.
-
-        The method treats keys as numbers, and does an exponential search followed by a binary search.
-        """
+        """Returns the first key behind `start` from which the original can be read again, or `end`, by an exponential search."""
         low, last = (int.from_bytes(key[:_PREFIX_BYTES].ljust(_PREFIX_BYTES, b"\0")) for key in (start, end))
         high = last
         step = 1

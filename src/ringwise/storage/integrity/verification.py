@@ -36,20 +36,14 @@ StoredRow = tuple[bytes, int, bytes, bytes]  # storage key, slot, row key, recor
 
 
 def open_to_read(path: Path) -> Engines:
-    """Opens the storage engines in `path` read-only, with small caches. Raises StorageError.
-
-    `path` is a snapshot, or the data directory of a stopped node.
-    """
+    """Opens the engines of a snapshot or of a stopped node read-only, with small caches. Raises StorageError."""
     engine = Engines(path, BLOCK_CACHE_BYTES, read_only=True)
     engine.pages.cache.resize(PAGE_CACHE_BYTES)
     return engine
 
 
 class Verification:
-    """Reads and checks the records of a storage engine in one pass. The attributes describe the rows that were read so far.
-
-    A large collection is stored as a *head* row and further rows, its *pages*, which have its members.
-    """
+    """One pass over the records of an engine. The attributes describe the rows that were read so far."""
 
     def __init__(
         self,
@@ -58,11 +52,9 @@ class Verification:
         *,
         live: Container[bytes] | None = None,
     ) -> None:
-        """Sets up the pass. Nothing is read until the caller iterates over the method `pages`.
+        """The pass counts and yields the rows of `buckets`, and checks the pages of those in `live`. None means all buckets.
 
-        `buckets` has the key prefixes of the buckets whose rows are counted and yielded. `live` has the prefixes of the
-        buckets in which the pages of large collections are checked, too. For both, None means all buckets. Leave a bucket
-        that FLUSHDB has emptied out of `live`, because its pages may be deleted before their heads.
+        Leave an emptied bucket out of `live`, because its pages may be deleted before their heads.
         """
         self.records = 0
         self.root = 0  # of the Merkle tree over all slots
@@ -82,17 +74,11 @@ class Verification:
 
     @property
     def contents(self) -> bytes:
-        """Returns an encoded table of contents for the rows that were read so far. The table has one hash for the rows of
-        each bucket in each hash slot (contents.py).
-        """
+        """Returns the encoded table of contents (contents.py) of the rows that were read so far."""
         return bytes(self._entries) + self._last_entry()
 
     def pages(self) -> Iterator[list[StoredRow]]:
-        """Runs the pass, and yields the intact rows as short lists, in ascending order.
-
-        For a damaged row, a message is added to the list `damage` instead. A yielded list may be empty, only to let the
-        caller pause.
-        """
+        """Runs the pass. It yields the intact rows as short ascending lists, which may be empty, and notes others in `damage`."""
         while self._start < _END:
             try:
                 page = self._engine.scan(self._start, _END, self._limit)
@@ -113,10 +99,7 @@ class Verification:
             yield rows
 
     def _read_pages(self, row_key: bytes, record: bytes) -> Iterator[list[StoredRow]]:
-        """Reads all pages of a large collection, and adds a message to the list `damage` if a page is damaged or missing.
-
-        This generator yields empty lists, only to let the caller pause.
-        """
+        """Reads all pages of a large collection, notes any damage, and yields empty lists so that the caller can pause."""
         snapshot = snapshot_in(record) if self._live is None or row_key[:BUCKET_BYTES] in self._live else None
         try:
             for count, _ in enumerate(snapshot.read_all() if snapshot else (), 1):
@@ -155,11 +138,7 @@ class Verification:
 
 
 def count_summaries(engine: Engine) -> int:
-    """Reads all rows in which the engine stores its Merkle trees, key counts and expiry index (S9). Returns the number of
-    these rows.
-
-    Raises ReadFailed.
-    """
+    """Reads all rows of the stored summaries (S9), and returns their number. Raises ReadFailed."""
     return sum(1 for _ in rows_between(engine.summaries, SUMMARY_KEYS, b"\xff", PAGE_ROWS_MAX))
 
 

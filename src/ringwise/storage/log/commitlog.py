@@ -49,11 +49,7 @@ class Recovery(NamedTuple):
 
 
 class CommitLog:
-    """The open commit log of one data directory.
-
-    The log is a series of files, its *segments*. Each entry has one *chunk*, an encoded batch of writes. An *offset* is a
-    byte offset in the whole log, counted across all segments. A *worker* is a thread beside the event loop.
-    """
+    """The open commit log of one data directory."""
 
     def __init__(
         self,
@@ -64,10 +60,9 @@ class CommitLog:
         on_failed: Callable[[BaseException], None],
         segment_bytes: int,
     ) -> None:
-        """Opens the log, calls `replay` with each chunk from the offset `flushed` on, and begins a new segment.
+        """Opens the log, cuts off a torn end, calls `replay` with each chunk from `flushed` on, and begins a new segment.
 
-        If a crash has left half-written entries at the end of the log, they are cut off. `on_failed` is called with the error
-        when a later operation on the log's files fails.
+        `on_failed` gets the error when a later operation on the log's files fails.
         """
         self._disk = disk
         self._worker = worker
@@ -97,11 +92,7 @@ class CommitLog:
         return self._unwritten is not None
 
     def append(self, chunks: Sequence[bytes]) -> int:
-        """Appends the chunks in one write, and returns the new end offset of the log.
-
-        Raises WritingEnded if this write or an earlier one has failed. If the disk is only full, the log keeps the chunks for
-        `resume`.
-        """
+        """Appends the chunks in one write, and returns the new end. Raises WritingEnded if this or an earlier write fails."""
         if self.failed is not None:
             if self._unwritten is not None:
                 self._unwritten += chunks
@@ -126,11 +117,7 @@ class CommitLog:
         return offset
 
     def end_segment(self) -> None:
-        """Switches to the next segment, so that the present segment can be removed after the next flush of the memtable.
-
-        If the file of the next segment does not exist yet, the method only has a worker create that file, and does not
-        switch. It does not switch either if the present segment is empty.
-        """
+        """Switches to the next segment unless the present one is empty. If the next file is missing, it only has that created."""
         if self._next is None:
             if not self._creating:
                 self._prepare_segment()
@@ -140,9 +127,7 @@ class CommitLog:
             self.sync()
 
     def resume(self) -> bool:
-        """Appends the chunks that `append` has kept because the disk was full, if there are any. Returns whether the log
-        accepts writes again.
-        """
+        """Appends the chunks that have waited for room on the disk, and returns whether the log accepts writes again."""
         if self._unwritten is not None:
             chunks = self._unwritten
             self._unwritten = None
@@ -152,10 +137,9 @@ class CommitLog:
         return self.failed is None
 
     def sync(self, start: StartSync | None = None) -> None:
-        """Begins to sync everything that has been appended so far, unless a sync is under way or there is nothing to sync.
+        """Begins to sync all that was appended, unless a sync is under way or there is nothing to sync.
 
-        `start` is an optional function that has the kernel sync a file asynchronously. If `start` is None or returns False, a
-        worker runs the sync. A worker also runs the sync if an earlier segment is not synced yet.
+        `start` has the kernel sync the file. A worker syncs instead if `start` declines, or if an earlier segment is unsynced.
         """
         if self._full_files:  # until they are synced and closed, their space cannot be freed
             is_due = self.failed is None or self.waits_for_room
@@ -171,11 +155,7 @@ class CommitLog:
             self._worker.submit(partial(_sync_all, [*full_files, self._file]), done)
 
     def cut(self, flushed: int) -> None:
-        """Has a worker remove the segments that end at or below the offset `flushed`, up to which the storage engine has
-        all writes.
-
-        The two newest files always stay.
-        """
+        """Has a worker remove the segments that end at or below `flushed`, the offset up to which the engine has all writes."""
         self._flushed = flushed
         names = []
         kept = 1 if self._next is not None else 2  # the two newest files stay
@@ -185,10 +165,7 @@ class CommitLog:
             self._worker.submit(partial(_remove_all, self._disk, names), self._remove_done)
 
     def close(self) -> int:
-        """Syncs and closes the log, and returns its end offset. The worker must be idle.
-
-        Raises WritingEnded if an earlier write or sync has failed, because the log is incomplete then.
-        """
+        """Syncs and closes the log, and returns its end. The worker must be idle. Raises WritingEnded if the log has failed."""
         self._closed = True
         files = [*self._full_files, self._file]
         try:
@@ -204,21 +181,14 @@ class CommitLog:
         return self.offset
 
     def _fail(self, error: BaseException, unwritten: list[bytes] | None = None) -> None:
-        """Makes the log refuse writes, and passes the error to the callback `on_failed` (S3).
-
-        The caller passes `unwritten` chunks if the disk is merely full. `resume` can append these chunks later. Without
-        `unwritten`, the failure is final.
-        """
+        """Makes the log refuse writes. That is final, unless there are `unwritten` chunks that only wait for room on the disk."""
         if self.failed is None or self.waits_for_room:
             self.failed = error
             self._unwritten = unwritten
             self._on_failed(error)
 
     def _undo_append(self) -> bool:
-        """Cuts off the bytes that a failed append may have written, and returns whether that has succeeded.
-
-        The entries of that append will be written again at the same offset.
-        """
+        """Cuts off what a failed append may have written, and returns whether that has succeeded."""
         try:
             self._file.cut(self.offset - self._segment_start)
         except OSError:
@@ -276,11 +246,9 @@ def segments_of(disk: Disk) -> list[str]:
 
 
 def check_segments(disk: Disk) -> None:
-    """Raises LogMissing if the commit log has no files, or if its second newest file is missing. Call it only for a log that
-    has been opened before.
+    """Raises LogMissing if a log that has been opened before has no files, or lacks its second newest file.
 
-    The newest file is created in advance, so the second newest has the last writes. Gaps in older files are found when the
-    log is replayed.
+    That file has the last writes. Gaps in older files are found by the replay.
     """
     names = segments_of(disk)
     if not names:
@@ -291,10 +259,9 @@ def check_segments(disk: Disk) -> None:
 
 
 def cut_at_gap(disk: Disk, flushed: int) -> None:
-    """Cuts the commit log off at its first missing or damaged entry. All later entries are discarded, even synced ones (T8).
+    """Discards all entries, even synced ones, from the first missing or damaged entry behind `flushed` on (T8).
 
-    Damage below the log offset `flushed` is ignored, because the storage engine has those writes. The function then adds
-    two empty log files, because `check_segments` requires the two newest files to exist.
+    It then adds two empty files, because `check_segments` requires the two newest ones.
     """
     names = segments_of(disk)
     read_log(disk, names, flushed, lambda _: None, repair=True, gives_up=True)
@@ -320,15 +287,13 @@ def read_log(
     repair: bool,
     gives_up: bool = False,
 ) -> tuple[Recovery, list[tuple[str, int]]]:
-    """Reads the commit log's files `names`, and calls `replay` with the payload of each entry from the log offset `flushed`
-    on.
+    """Calls `replay` with each chunk from the offset `flushed` up to the first missing or invalid entry.
 
-    The replay stops at the first missing or invalid entry. Returns a `Recovery`, which tells where the log ends, and a (name,
-    first offset) pair for each file with valid entries. With `repair`, the function cuts off everything behind the last
-    valid entry that it has accepted, and syncs the files.
+    Returns what it has found, and (name, first offset) for each file with valid entries. With `repair`, it cuts off all that
+    follows the last accepted entry, and syncs the files.
 
-    Raises LogDamaged if entries that had been synced are lost, or if bytes were inserted into a file or removed from it. With
-    `gives_up`, the log just ends at such damage. Raises LogUnreadable if `replay` cannot decode an entry.
+    Raises LogDamaged if synced entries are lost or entries are shifted, unless it `gives_up`, in which case the log just ends
+    there. Raises LogUnreadable if `replay` cannot decode an entry.
     """
     sizes: dict[str, int] = {}
     starts: dict[str, int] = {}  # offset of the first entry, by file

@@ -35,11 +35,7 @@ _fields = Struct(">4sIQQ")
 
 
 class Entry(NamedTuple):
-    """A valid entry of the commit log. `file_offset` is its place in its file, and `offset` is its place in the whole log.
-
-    An entry is *shifted* if bytes before it in its file were removed or inserted, so that its offset does not fit its
-    place.
-    """
+    """A valid entry. `offset` is its place in the whole log."""
 
     file_offset: int  # in its segment
     offset: int
@@ -61,18 +57,14 @@ class Entry(NamedTuple):
 
 
 class _TornEntry(NamedTuple):
-    """A *torn* entry of the commit log: bytes that are invalid, but that may be what a power cut has left of an entry."""
+    """Bytes that are invalid, but that may be what a power cut has left of an entry."""
 
     file_offset: int
     offset: int
     size: int | None  # It includes the header, and is None if the header is lost.
 
     def may_hold(self, entry: Entry, file_bytes: int) -> bool:
-        """Returns whether `entry`, which looks valid, is probably no real entry, but part of a client's value inside this
-        torn entry.
-
-        `file_bytes` is the size of the log file.
-        """
+        """Returns whether `entry`, which looks valid, is probably only part of a client's value inside this torn entry."""
         removed_bytes = entry.segment_start - (self.offset - self.file_offset)
         if not removed_bytes or entry.file_end == file_bytes:
             return False
@@ -92,11 +84,9 @@ def header(payload: bytes, offset: int, synced: int) -> bytes:
 
 
 def read_entries(data: bytes, name: str, offset: int = 0) -> Iterator[Entry]:
-    """Yields the valid entries in `data`, the content of one file of the commit log, in order. Invalid bytes are skipped.
+    """Yields the valid entries in the content of one file, even shifted ones. Raises UnknownFormat.
 
-    Each entry states its own offset in the whole log. An entry is yielded even if that offset does not fit its place in
-    the file. `offset` is the log offset at which the file should begin. It helps to recognize a first entry that a power
-    cut has left half written. Raises UnknownFormat.
+    `offset` is the place in the log at which the file should begin. It helps to recognize a torn first entry.
     """
     # If the entry is valid with our magic bytes, a bit of them has flipped.
     if data.startswith(MAGIC[:3]) and MAGIC[3:] < data[3:4] <= b"9" and not _entry_at(MAGIC + data[4:], 0):
@@ -109,10 +99,9 @@ def read_entries(data: bytes, name: str, offset: int = 0) -> Iterator[Entry]:
 
 
 def _entry_behind_gap(data: bytes, file_offset: int, offset: int) -> Entry | None:
-    """Returns the first valid entry of the commit log behind the invalid bytes at `data[file_offset]`, or None if there is none.
+    """Returns the first valid entry behind the invalid bytes at `file_offset`, whose place in the whole log is `offset`.
 
-    `offset` is the place in the whole log that corresponds to `file_offset`. The invalid bytes may be a half-written entry, and
-    a client's value in there may look like a valid entry. The function skips such a value.
+    It skips a client's value that looks like an entry, but lies within a torn one.
     """
     torn = _torn_entry_at(data, file_offset, offset)
     while (file_offset := data.find(MAGIC, file_offset + 1)) >= 0:
@@ -125,11 +114,9 @@ def _entry_behind_gap(data: bytes, file_offset: int, offset: int) -> Entry | Non
 
 
 def _torn_entry_at(data: bytes, file_offset: int, offset: int) -> _TornEntry | None:
-    """Describes the half-written entry of the commit log that a power cut may have left at `data[file_offset]`. Returns None if
-    the bytes there cannot be such an entry.
+    """Returns the torn entry that a power cut may have left at `file_offset`, or None if the bytes cannot be one.
 
-    The bytes qualify if they begin with an entry's header that has the magic bytes and states the log offset `offset`.
-    They also qualify if the header would overlap a disk sector of zeros, which is how an unwritten sector reads.
+    They can if they begin with a header that states `offset`, or if that header would overlap an unwritten sector of zeros.
     """
     if file_offset + HEADER_BYTES > len(data):
         return None

@@ -24,10 +24,7 @@ class LostLog(NamedTuple):
 
 
 def find_lost_log(disk: Disk, identity: Identity, engine: Engine) -> LostLog | None:
-    """Checks whether the commit log on `disk` is missing or damaged, so that the node cannot start. It changes no file.
-
-    Returns the reason, and the time of the newest surviving write. Returns None if the log is usable.
-    """
+    """Returns what is wrong with the commit log, or None if a node can start from it. It changes no file."""
     replay = Replay(engine, empty_tables())
     try:
         log = read_log(disk, segments_of(disk), engine.log_offset, replay.apply, repair=False)[0]
@@ -39,9 +36,6 @@ def find_lost_log(disk: Disk, identity: Identity, engine: Engine) -> LostLog | N
 
 
 def give_up_log(disk: Disk, identity: Identity, engine: Engine) -> None:
-    """Cuts the commit log off at its first missing or damaged entry, and makes the node's next start accept the shorter log.
-
-    If a crash interrupts this function, it can safely be called again.
-    """
+    """Cuts the log off at its first gap, and makes the next start accept that. After a crash, it can be called again."""
     identity.forget_log()
     cut_at_gap(disk, engine.log_offset)

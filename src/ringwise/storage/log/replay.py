@@ -3,6 +3,8 @@
 The log has final states, and of collections only changes (V3), or heads (S10). Only for changes does a replay read the engine.
 The chunks of a turn may have the states of a key in another order than they were made. So a record replaces the state from which
 it was made (its base), and is merged with any other. A patch of a large string waits for its base.
+
+The replay begins with the rows of an *unfinished flush*, which a crash has left half written in the engine (S6).
 """
 
 from __future__ import annotations
@@ -37,17 +39,6 @@ from ringwise.storage.pages.reader import LOST, Fork
 
 
 class Replay:
-    """Rebuilds the memtable from the commit log when a node starts. Each entry of the log is a *chunk*, an encoded batch of
-    writes.
-
-    A write has a whole record, or only a change of an earlier record, its *base*. A change is a *delta* for a collection, and
-    a *patch* for a large string. A large value may be stored in pieces, its *pages*.
-
-    The replay begins with the rows of an *unfinished flush*, which a crash has left half written in the storage engine (S6).
-    These rows are older than the writes in the log. A *dropped* slot is a hash slot whose stored rows the node has discarded,
-    although the engine may still have them.
-    """
-
     def __init__(
         self,
         engine: Engine,
@@ -55,11 +46,7 @@ class Replay:
         fork: Fork | None = None,
         is_dropped: Callable[[int, bytes], bool] | None = None,
     ) -> None:
-        """Puts the rows of an unfinished flush into `tables`, the memtable.
-
-        `is_dropped` gets a slot and a key. It returns whether the engine's row counts as absent because the slot was dropped
-        (slot_drops.py).
-        """
+        """Puts the rows of an unfinished flush into the memtable `tables`. `is_dropped` tells which rows are hidden."""
         self._is_dropped = is_dropped
         self._fork = fork or Fork()  # of the heads in the log
         self._engine = engine
@@ -112,11 +99,9 @@ class Replay:
         self.size_bytes += len(chunk)
 
     def summarized(self) -> dict[bytes, bytes]:
-        """Returns the records that the stored Merkle trees and key counts assume, for the keys where the engine may have
-        other records.
+        """Returns the records that the stored summaries assume, by row key, for the keys where the engine may have others.
 
-        The result maps keys to records. A key of an unfinished flush has the record of that flush. A replayed key of a
-        dropped slot has b"", which means absent.
+        These are the keys of an unfinished flush, and the replayed keys of dropped slots, which count as absent.
         """
         is_dropped = self._is_dropped
         if is_dropped is None:
@@ -125,11 +110,7 @@ class Replay:
         return self.unfinished | {row_key: b"" for slot, row_key in rows if is_dropped(slot, row_key)}
 
     def _lose(self, slot: int, row_key: bytes, fault: PageUnreadable) -> None:
-        """Removes a record from the memtable because one of its pages is unreadable. Later reads of the key report it as
-        damaged.
-
-        Raises ReadFailed instead if `fault` may be temporary, as an I/O error may be.
-        """
+        """Makes a record with an unreadable page count as damaged. Raises ReadFailed instead if the fault may be temporary."""
         if not fault.is_lasting:
             raise _needed(row_key, fault) from fault
         self._tables[slot].pop(row_key, None)
@@ -153,11 +134,9 @@ class Replay:
             self._put(slot, row_key, state)
 
     def _patch(self, slot: int, row_key: bytes, present: bytes, patch: bytes) -> bool:
-        """Applies a patch to `present`, the key's current record, and returns whether the record has changed.
+        """Applies a patch to the key's `present` record, or keeps it until its base comes. Returns whether it was applied.
 
-        If the replay has not reached the patch's base yet, the patch is kept for later. The base may never come, and that is
-        harmless: either the key was removed or evicted since, or a crash has cut off the last writes, which no client has
-        seen acknowledged.
+        If the base never comes, the key was removed or evicted since, or a crash has cut off writes that nobody acknowledged.
         """
         state = patches.applied(present, patch)
         if state is not None:
@@ -167,9 +146,7 @@ class Replay:
         return state is not None
 
     def _patch_again(self, row_key: bytes) -> None:
-        """Applies the patches of a key that were kept because their bases were missing. It repeats until no kept patch fits
-        the key's record.
-        """
+        """Applies the kept patches of a key, until none fits its record."""
         changes = 1
         while changes:
             changes = 0
@@ -188,11 +165,9 @@ class Replay:
         self.stamp = max(self.stamp, max_stamp(state))
 
     def _read_now(self, slot: int, row_key: bytes) -> bytes | None:
-        """Reads the engine's record for a key of which the log has a change. Returns b"" if the key is absent, and None if
-        the record is damaged.
+        """Reads the engine's record to which a logged change applies: b"" if it is absent, and None if it is damaged.
 
-        Raises ReadFailed if the disk does not answer. The node must not start then, because a later read could succeed, and
-        would return the record without the logged change.
+        Raises ReadFailed if the disk does not answer, because a later read could return the record without the change.
         """
         if self._is_dropped is not None and self._is_dropped(slot, row_key):
             return b""
@@ -209,12 +184,7 @@ class Replay:
 
 
 def _was_evicted(present: bytes, record: bytes, is_delta: bool) -> bool:
-    """Returns whether replaying the logged `record` leaves its key absent, in a bucket with the engine `memory`, which is a
-    cache.
-
-    That is so if `record` is empty. It is also so if `record` is only a change (`is_delta`), and the key's `present` record
-    is empty. The result is always False for a linearizable key, because such a key is never evicted.
-    """
+    """Returns whether the logged `record` leaves its key of a `memory` bucket absent. A linearizable key is never evicted."""
     if is_linearizable(present) or is_linearizable(record):
         return False
     return not record or (is_delta and not present)

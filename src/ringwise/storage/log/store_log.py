@@ -18,10 +18,7 @@ ROOM_BYTES = 64 * MEBIBYTE  # a segment of the log: with so much free space, a f
 
 
 class StoreLog:
-    """The base class of `Store` that syncs the commit log, and tells whether writes are durable.
-
-    An *offset* is a byte offset in the whole log, counted across all of the log's files.
-    """
+    """The base class of `Store` that syncs the commit log, and tells whether writes are durable."""
 
     _log: CommitLog
 
@@ -51,12 +48,10 @@ class StoreLog:
 
     @property
     def log_offset(self) -> int:
-        """Returns the end offset of the commit log."""
         return self._log.offset
 
     @property
     def synced(self) -> int:
-        """Returns the offset up to which the commit log is durable."""
         return self._log.synced
 
     @property
@@ -66,9 +61,7 @@ class StoreLog:
 
     @property
     def slow_sync_ms(self) -> float:
-        """Returns the duration of a recent sync in milliseconds, if the recent syncs have all taken more than SLOW_SYNC_MS.
-        Otherwise returns 0 (R6).
-        """
+        """Returns the duration of a recent sync if the recent syncs have all been slow, and otherwise 0 (R6)."""
         return self.sync_ms if self._clock_ms() < self._slow_until_ms else 0.0
 
     def sync_soon(self) -> None:
@@ -77,14 +70,10 @@ class StoreLog:
 
     @property
     def log_bytes(self) -> int:
-        """Returns the size of the commit log's files."""
         return self._log.size_bytes
 
     def end_segment(self) -> None:
-        """Begins a new file of the commit log, so that all present files can be removed after the next flush of the memtable.
-
-        It does nothing if writing to the log has failed.
-        """
+        """Begins a new segment, so that the next flush frees all present ones. Does nothing if the log has failed."""
         if not self.failed:
             self._log.end_segment()
 
@@ -106,10 +95,7 @@ class StoreLog:
             self._timed = self._clock_ms(), self._log.synced
 
     def _time_sync(self, began_ms: float, synced: int) -> None:
-        """Measures how long the sync that began at `began_ms` has taken so far, and updates `slow_sync_ms`.
-
-        `synced` is the offset up to which the log was durable when that sync began.
-        """
+        """Times the sync that began at `began_ms`, when the log was durable up to `synced`, and updates `slow_sync_ms`."""
         now_ms = self._clock_ms()
         sync_ms = now_ms - began_ms
         run_ms = self._slow_run_ms + sync_ms if sync_ms > SLOW_SYNC_MS else 0.0

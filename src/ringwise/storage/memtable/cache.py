@@ -3,6 +3,8 @@
 The cache is cut into shards, because Python rebuilds a growing dictionary in one go: with a million records that would block
 the event loop for 0.3 s, with 4,000 for 0.5 ms. Each shard evicts its least recently used record. The shards rotate, which
 comes close to one LRU over all if each has many records. So a small cache has fewer shards.
+
+The record b"" stands for a row that is known to be absent. The record of a *pinned* key stays in memory after its eviction.
 """
 
 from __future__ import annotations
@@ -23,18 +25,8 @@ DROPPED_AT_ONCE = 512  # entries that are looked at: under a millisecond
 
 
 class RecordCache:
-    """An LRU cache that maps row keys (a bucket's prefix and a client's key) to records. The record b"" stands for a row that
-    is known to be absent.
-
-    The entries are spread over several dictionaries, the *shards*, and several hash slots share one shard. The record of a
-    *pinned* key stays in memory even when the LRU evicts it.
-
-    While all keys of a bucket in one slot are in memory, the store can answer a miss without reading the disk. The callback
-    `on_evicted` tells the store that this no longer holds for the slot and bucket of the given row key.
-    """
-
     def __init__(self, bytes_max: int, on_evicted: Callable[[bytes], None]) -> None:
-        """Makes an empty cache. `on_evicted` is called with the row key of each evicted record, but not for absent rows."""
+        """`on_evicted` gets the row key of each evicted record, because memory then no longer has all keys of its slot."""
         self.shard_count = min(SHARDS, 1 << (bytes_max // SHARD_BYTES).bit_length())  # it divides SHARDS
         self._shards: list[OrderedDict[bytes, bytes]] = [OrderedDict() for _ in range(self.shard_count)]
         self.bytes_max = bytes_max
@@ -58,18 +50,13 @@ class RecordCache:
         return record
 
     def peek_many(self, slots: Iterable[int], row_keys: Iterable[bytes]) -> list[bytes | None]:
-        """Returns the record that the LRU has for each key, or None. A pinned record that the LRU has evicted is not found.
-
-        The lookup does not count as a use of the key, because it serves background work.
-        """
+        """Returns each key's cached record or None, and counts as no use. It does not find a pinned record that was evicted."""
         shards = self._shards
         count = self.shard_count
         return [shards[slot % count].get(row_key) for slot, row_key in zip(slots, row_keys, strict=True)]
 
     def entries_among(self, slot: int, row_keys: Sequence[bytes]) -> set[bytes]:
-        """Returns those of the `row_keys` that are cached or pinned, including keys that are cached as absent. All given keys
-        must be in `slot`.
-        """
+        """Returns those row keys of `slot` that are cached, even as absent, or pinned."""
         shard = self._shards[slot % self.shard_count]
         cached = shard.keys() & row_keys if shard else set()
         return cached | (self.pinned.keys() & row_keys) if self.pinned else cached
@@ -79,10 +66,7 @@ class RecordCache:
         return [*self._shards[slot % self.shard_count], *self.pinned]
 
     def insert(self, slot: int, row_key: bytes, record: bytes) -> None:
-        """Caches a record, and evicts others if the cache is too large.
-
-        This call never evicts the new record, whatever its size, because waiting commands are about to read that record.
-        """
+        """Caches a record, and evicts others if needed. The new one stays whatever its size, since commands wait to read it."""
         shard = self._shards[slot % self.shard_count]
         self._remove(shard, row_key)
         shard[row_key] = record
@@ -91,11 +75,9 @@ class RecordCache:
             self._evict(shard)
 
     def add_until_trim(self, slot: int, row_key: bytes, record: bytes) -> bool:
-        """Adds a new entry without evicting any other, and returns True. The cache may then exceed its limit until `trim` is
-        called.
+        """Adds an entry without evicting any, because a running command expects to find its records again.
 
-        An eviction could remove a record that a running command has just found, and expects to find again. If the cache
-        already exceeds its limit by more than EXCESS_BYTES_MAX, the method adds nothing, and returns False.
+        Returns False, and adds nothing, if the cache already exceeds its limit by more than EXCESS_BYTES_MAX.
         """
         if self.bytes > self.bytes_max + EXCESS_BYTES_MAX:
             return False
@@ -109,22 +91,18 @@ class RecordCache:
         self._evict(None)
 
     def resize(self, bytes_max: int) -> None:
-        """Moves the cache's size limit toward `bytes_max`. Entries are evicted only later, for example by `trim`.
+        """Moves the limit toward `bytes_max`, but evicts nothing yet.
 
-        One call lowers the limit to at most SHRINK_BYTES_MAX below the cache's present size, because many evictions at once
-        would block the event loop. So call it again while `is_shrinking` is True.
+        Many evictions at once would block the event loop, so the limit falls in steps: call it again while `is_shrinking`.
         """
         self.bytes_max = max(bytes_max, min(self.bytes_max, self.bytes - SHRINK_BYTES_MAX))
         self.is_shrinking = self.bytes_max > bytes_max
 
     def insert_flushed(self, slot: int, records: dict[bytes, bytes]) -> None:
-        """Caches the records of one slot that a flush of the memtable has just written to the storage engine.
+        """Caches the flushed records of one slot. Removed keys, and the evictable keys of `memory` buckets, leave the cache.
 
-        A removed key (record b"") is dropped from the cache, because the engine now knows of the removal. An evictable key of
-        a bucket with the engine `memory` is dropped, too, because that engine has its own copy in memory.
-
-        A full cache takes a record only if its key was already cached or pinned, or if the record is a large decoded value.
-        Any other record counts as evicted at once, so that a stream of writes does not push out what clients read.
+        A full cache takes only keys that were cached or pinned, and large decoded values. Any other record counts as evicted at
+        once, so that a stream of writes does not push out what clients read.
         """
         shard = self._shards[slot % self.shard_count]
         told = b""
@@ -150,11 +128,7 @@ class RecordCache:
                 self._evict(shard)
 
     def pass_by(self, slot: int, records: dict[bytes, bytes]) -> None:
-        """Updates the cache after a flush of one slot's records that no client has asked for. It adds no new keys.
-
-        A record is cached only if its key is already cached or pinned. The other records are only on disk from now on. So the
-        method calls `on_evicted` once for each bucket in `records`, with one of that bucket's row keys.
-        """
+        """Does the same as `insert_flushed`, but adds no new keys. It calls `on_evicted` with one row key of each bucket."""
         shard = self._shards[slot % self.shard_count]
         pinned = self.pinned
         if pinned or (shard and any(map(shard.__contains__, records))):
@@ -168,10 +142,7 @@ class RecordCache:
                 self._on_evicted(row_key)
 
     def drop(self, is_void: Callable[[bytes], bool]) -> Iterator[None]:
-        """Removes the entries for whose row keys `is_void` returns True, without calling `on_evicted`.
-
-        This generator yields after each small portion of the entries, so that the caller can pause.
-        """
+        """Removes the entries that `is_void` accepts, without calling `on_evicted`, and yields now and then."""
         for shard in filter(None, self._shards):
             row_keys = list(shard)
             for at in range(0, len(row_keys), DROPPED_AT_ONCE):
@@ -180,9 +151,7 @@ class RecordCache:
                 yield
 
     def forget_pinned(self, is_void: Callable[[bytes], bool]) -> None:
-        """Forgets the record that was kept after its eviction, for each pinned key for which `is_void` returns True. The keys
-        stay pinned.
-        """
+        """Forgets the evicted records of the pinned keys that `is_void` accepts. The keys stay pinned."""
         self.pinned.update(dict.fromkeys(filter(is_void, self.pinned)))
 
     def _remove(self, shard: OrderedDict[bytes, bytes], row_key: bytes) -> None:
@@ -191,9 +160,7 @@ class RecordCache:
             self.bytes -= len(row_key) + memory_size_of(record) + ENTRY_BYTES
 
     def _evict(self, newest: OrderedDict[bytes, bytes] | None) -> None:
-        """Evicts least recently used records until the cache fits its limit. If a shard is given as `newest`, its most
-        recently used record is never evicted.
-        """
+        """Evicts records until the cache fits its limit, but spares the most recently used record of the shard `newest`."""
         empty_shards = 0
         while self.bytes > self.bytes_max and empty_shards < self.shard_count:
             self._next_shard = (self._next_shard + 1) % self.shard_count

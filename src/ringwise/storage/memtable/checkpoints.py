@@ -15,8 +15,6 @@ _Job = tuple[Callable[[], Any], Callable[[Any], None]]  # the work, and the call
 
 
 class Checkpoints:
-    """Runs jobs that need all earlier writes in the engine, such as a backup. Each job runs after the next flush."""
-
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
         self.waiting: list[_Job] = []

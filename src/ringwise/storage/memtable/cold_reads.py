@@ -71,11 +71,6 @@ class _Queue:
 
 
 class ColdReads:
-    """Reads records that are only on disk into the cache, in workers, and calls back the operations that wait for them.
-
-    The *engine* is the storage on the disk. A *row key* is a client's key behind the prefix of its bucket.
-    """
-
     def __init__(
         self,
         engine: Engine,
@@ -85,11 +80,7 @@ class ColdReads:
         queue_max: int,
         convert: Callable[[int, bytes], None],
     ) -> None:
-        """Makes empty queues, in which up to `queue_max` callbacks can wait.
-
-        `convert` is called for each loaded collection that is stored as one row, but is so large that it should be split into
-        several rows, its *pages* (S10).
-        """
+        """Up to `queue_max` callbacks can wait. `convert` is called for each loaded collection that should get pages (S10)."""
         self._convert = convert
         self._engine = engine
         self._lost = engine.pages.lost
@@ -122,12 +113,9 @@ class ColdReads:
         return True
 
     def read_now(self, slot: int, row_key: bytes, keep: bool = True, known: bytes = b"") -> bytes | None:
-        """Reads a record from the engine on the event loop, if that is quick. Returns None if a worker has to `load` the
-        record.
+        """Reads a record on the event loop if that is quick, and caches it with `keep`. Returns None if it needs `load`.
 
-        With `keep`, the record also goes into the cache. `known` is a record or a checksum that the caller has already. If
-        the stored record is a large collection with that checksum, the result may be only the checksum, which saves decoding
-        it.
+        If a large collection has the checksum with which `known` begins, the result may be only that, which saves decoding it.
         """
         # hot path
         if row_key in self._callbacks or self._now_keys >= NOW_KEYS_MAX:  # B1: earlier operations come first
@@ -149,7 +137,7 @@ class ColdReads:
         return None if record is None or (keep and not self._cache.add_until_trim(slot, row_key, record)) else record
 
     def submit(self) -> None:
-        """Gives the queued reads to the workers. It is called at the end of each iteration of the event loop."""
+        """Gives the queued reads to the workers, at the end of each turn."""
         if self._now_keys:
             self._now_keys = 0
             self._missed.clear()
@@ -178,10 +166,7 @@ class ColdReads:
         flushes: int,
         records: list[bytes | None] | BaseException,
     ) -> None:
-        """Caches the records that a worker has read, and runs their callbacks.
-
-        A row is queued again if the worker has not reached it, or if a flush has ended since the read began.
-        """
+        """Caches what a worker has read, and runs the callbacks. Rows that are unread or may be stale are queued again."""
         queue.busy -= 1
         if isinstance(records, BaseException):
             raise records  # a bug: `_read` raises nothing
@@ -202,10 +187,9 @@ class ColdReads:
 
 
 def _read(engine: Engine, keys: Sequence[bytes], bytes_max: int, whole: set[int]) -> list[bytes | None]:
-    """Reads and verifies the records of `keys` in order, and returns them. A damaged record is None.
+    """Returns the verified records of the first `keys`, up to `bytes_max` of memory, with None for a damaged one.
 
-    It stops early once the records take `bytes_max` of memory. If a collection is stored as one row, but should be split into
-    several rows (*pages*), the function adds the collection's index in the result to the set `whole`.
+    It adds to `whole` the index of each collection that is stored as one row, but should get pages.
     """
     records: list[bytes | None] = []
     size = 0
@@ -226,10 +210,7 @@ def _needs_worker(record: bytes) -> bool:
 
 
 def checked(record: bytes | None) -> bytes | None:
-    """Verifies the checksum of a record from the engine, and returns the record, or None if it is damaged.
-
-    A large record is returned decoded and indexed, as the store keeps it in memory.
-    """
+    """Returns a record from the engine as the store keeps it in memory, indexed if it is large, or None if it is damaged."""
     if isinstance(record, Indexed):  # a head that was opened
         return record
     try:

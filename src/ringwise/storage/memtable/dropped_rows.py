@@ -40,10 +40,7 @@ class DroppedRows:
                 self.hide(slots, ranges)
 
     def hide(self, slots: bytes, ranges: Ranges) -> None:
-        """Sets which rows are hidden: the rows in `slots` whose bucket prefixes are in `ranges`. No other row stays hidden.
-
-        `slots` has a byte for each slot, which is 1 if the slot was dropped.
-        """
+        """Hides exactly the rows whose slots have a 1 in `slots`, and whose bucket prefixes are in `ranges`."""
         self.slots = slots
         self.ranges = ranges
         self._is_void = void_test(ranges)
@@ -59,12 +56,7 @@ class DroppedRows:
         return (lambda slot, row_key: slots[slot] == 1 and is_void(row_key)) if slots else None
 
     def freeze(self) -> Pairs:
-        """Returns the (key, value) pairs that a beginning flush has to write, so that the dropped rows stay hidden after a
-        crash.
-
-        The result is usually one pair. Its value says which rows are hidden, and how much of their disk space is not freed
-        yet. If there is nothing to store, the result deletes the pair of an earlier flush, or is empty.
-        """
+        """Returns the row that a beginning flush has to write or delete, if there is one."""
         was_stored = self._is_stored
         self._is_stored = bool(self.slots or self.unreclaimed_bytes)
         if self._is_stored:

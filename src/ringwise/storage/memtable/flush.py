@@ -46,11 +46,6 @@ _record_in = itemgetter(1)
 
 
 class Flush:
-    """Writes a frozen memtable to the engine, and then moves its records to the cache.
-
-    The work is divided into short *steps* on the event loop. A *writer* is the engine's object that makes the new files.
-    """
-
     def __init__(
         self,
         frozen: FrozenMemtable,
@@ -60,11 +55,7 @@ class Flush:
         cache: RecordCache,
         on_flushed: Callable[[BaseException | None], None],
     ) -> None:
-        """Prepares the flush of `tables`, the memtable's dictionaries for the slots, which must not change any more.
-
-        The flush adds no keys of the `uncached` slots to the cache. `on_flushed` gets None once the engine has the records,
-        or gets the error if the flush fails.
-        """
+        """`on_flushed` gets None once the engine has the records, or gets the error if the flush fails."""
         self._tables = frozen.tables
         self._ingested = frozen.ingested
         self.emptied: list[dict[bytes, bytes]] = []  # the empty tables, once the flush is complete
@@ -141,11 +132,7 @@ class Flush:
         self._worker.submit(partial(self._finish, writer), self._finished)
 
     def _finish(self, writer: FlushWriter) -> FlushWriter | None:
-        """Commits the flush to the engine, in a worker, and returns None.
-
-        If the writer asks to be replaced, it commits nothing, and returns the new writer with which the flush has to begin
-        again.
-        """
+        """Commits the flush in a worker. If the writer asks to be replaced, it commits nothing, and returns the new writer."""
         replacement = writer.replacement()
         if replacement is None:
             writer.finish(self._log_offset, self._stamp)
@@ -236,17 +223,14 @@ def _greatest_stamp(pairs: Pairs) -> int:
 
 
 def _used_slots(tables: list[dict[bytes, bytes]]) -> Iterator[int]:
-    """Returns the slots whose tables are not empty.
-
-    No Python code runs for the empty slots, which may be nearly all: a few collections can fill a memtable.
-    """
+    """Returns the slots whose tables are not empty. No Python code runs for the others, which may be nearly all."""
     return compress(range(len(tables)), tables)
 
 
 def sorted_runs(tables: Iterable[tuple[int, dict[bytes, bytes]]]) -> Iterator[Pairs]:
-    """Yields the rows of the (slot, dictionary of records) pairs as short lists of (storage key, record), in ascending order.
+    """Yields the rows of (slot, table) pairs as short ascending lists of (storage key, record). The slots must ascend.
 
-    The slots must ascend. A list may be empty, which gives the caller a chance to pause during a long sort.
+    A list may be empty, which lets the caller pause during a long sort.
     """
     run: Pairs = []
     for slot, table in tables:

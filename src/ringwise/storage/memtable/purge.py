@@ -44,9 +44,7 @@ Ranges = Sequence[tuple[bytes, bytes]]
 
 
 def void_test(ranges: Ranges) -> Callable[[bytes], bool]:
-    """Returns a function that tells whether a row key's bucket prefix is in one of the ascending ranges (low <= prefix <
-    high).
-    """
+    """Returns a function that tells whether a row key's bucket prefix is in one of these ascending, half-open ranges."""
 
     @cache
     def is_void(prefix: bytes) -> bool:
@@ -112,11 +110,7 @@ class Purge:
         *,
         slots: bytes = b"",
     ) -> None:
-        """Prepares the purge, which `step` and `submit` carry out.
-
-        If `slots` is not empty, only the slots whose byte in it is 1 are purged, and the caller has to reclaim the disk
-        space.
-        """
+        """If `slots` is not empty, only the slots with a 1 in it are purged, and the caller has to reclaim the disk space."""
         self._slots = slots
         self._clock_ms = clock_ms
         self._pause_ms = PAUSE_MS
@@ -149,12 +143,7 @@ class Purge:
         return False
 
     def submit(self) -> None:
-        """Gives the purge's next job to the worker. A job deletes rows from some slots of the engine, and a final job frees
-        their disk space.
-
-        The method does nothing while a job runs, while memory is not yet purged, or in the pause after a failure. It sets
-        `ended` when no job is left.
-        """
+        """Gives the worker the next job, once memory is purged and no job or pause is under way. Sets `ended` after the last."""
         if self._working or self.ended or self._steps is not None or self.is_paused:
             return
         if self._next_slot < ALL_SLOTS:

@@ -10,6 +10,8 @@ Invariants
 * A slot is *complete* while memory has everything that the engine has of it. Then a key that is not in memory is absent. The
   same holds for a slot of a bucket whose incarnation began in this run.
 * `find` returns b"" only for a key that is surely absent. For a damaged record it returns None, before and after `load`.
+
+The argument `wanted` has a byte for each slot, which is 1 if the slot is to be listed. Empty means all slots.
 """
 
 from __future__ import annotations
@@ -59,18 +61,7 @@ _UNLISTED = b"?"  # in the place of a record that the memtable lacks; it fits no
 
 
 class Records:
-    """The base class of `Store` that finds, sets and lists records.
-
-    A *row key* is a client's key behind the prefix of its bucket. The *engine* is the storage on the disk. A `memory` bucket
-    is a cache that keeps its keys in memory. *Ingested* rows have come in bulk from another node, and bypass the memtable. A
-    *delta* is a record that has only the changes to a collection. A large collection is stored in several rows, its *pages*.
-
-    A *walk* lists keys in the order of their *positions*. A position consists of a key's slot and hash. The argument `wanted`
-    has a byte for each slot, which is 1 if the slot is to be listed; b"" means all slots.
-
-    The *summaries* are the Merkle tree, the counts of records, keys and bytes, and the expiry index. Each write waits in a
-    *journal* in memory until the summaries are updated.
-    """
+    """The base class of `Store` that finds, sets and lists records. core/local/interface.py documents the public methods."""
 
     # What `find` and `put` use. A store has more attributes than Python finds quickly without slots.
     __slots__ = (
@@ -141,8 +132,7 @@ class Records:
     def find(self, slot: int, row_key: bytes, known: bytes = b"") -> bytes | None:
         """Returns the row's record, b"" if the row is surely absent, or None if the record has to be loaded with `load`.
 
-        `known` is a record or a checksum that the caller has already. If the row's record has that checksum, the result may
-        be only the checksum.
+        If the record has the checksum with which `known` begins, the result may be only that checksum.
         """
         # hot path
         if self._memory_buckets and (bucket := self._memory_buckets.get(row_key[:BUCKET_BYTES])):
@@ -157,10 +147,9 @@ class Records:
         return record
 
     def put(self, slot: int, row_key: bytes, base: bytes | None, record: bytes) -> None:
-        """Sets the row's record in the memtable, and adds the change to the journal. The record b"" removes the row.
+        """Sets the row's record in the memtable, or removes the row with b"". The caller has to log the record in this turn.
 
-        The caller has to append the record to the commit log in the same iteration of the event loop. `base` is the checksum
-        of the replaced record, as `find` has returned it, or None if the replaced record could not be read.
+        `base` is the checksum of the replaced record, or None if that record could not be read.
         """
         # hot path
         table = self.tables[slot]
@@ -183,10 +172,7 @@ class Records:
             bucket.put(slot, row_key, record)
 
     def peek_many(self, slots: Sequence[int], row_keys: Sequence[bytes]) -> list[bytes | None]:
-        """Returns each row's record from memory: b"" if the row is surely absent, and None if only the disk can tell.
-
-        It serves background work, so it never reads the engine, and does not mark the keys as used.
-        """
+        """Returns each row's record from memory, or None if only the disk can tell. This counts as no use of the keys."""
         # hot path
         tables = self.tables
         if self._frozen or self._lost or self._dropped.slots or self._memory_buckets or not self._has_older:
@@ -219,12 +205,10 @@ class Records:
     def replace_many(
         self, slots: Sequence[int], row_keys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:
-        """Puts records from another node into the memtable where they need no merge. Returns the indexes of the other
-        records, which the caller has to merge.
+        """Puts those records from another node that need no merge, and returns the indexes of the others.
 
-        `bases` has, for each record, the checksum of the earlier record from which it was made. A record is put if the row's
-        present record has that checksum. Most whole records are also put if the row is absent. A delta is applied if it was
-        made from the row's present record.
+        A record or a delta needs no merge if the row's present record has the checksum in `bases`. Most whole records need none
+        either if the row is absent.
         """
         # hot path: `find` and `put` for a frame, in one loop.
         tables = self.tables
@@ -259,11 +243,7 @@ class Records:
     def _note_written(
         self, slots: Iterable[int], row_keys: Iterable[bytes], before: Iterable[bytes], records: Iterable[bytes]
     ) -> None:
-        """Appends writes to the journal, from which the summaries are updated later.
-
-        It skips the rows in `Summaries.aside`. These rows are written often, and the summaries will count all their writes as
-        one change. Their intermediate records are thus freed at once, instead of waiting in the journal.
-        """
+        """Appends writes to the journal of the summaries, except for the rows in `Summaries.aside`."""
         # hot path
         if self._aside:
             is_new = list(map(not_, map(self._aside.__contains__, row_keys)))
@@ -281,11 +261,9 @@ class Records:
     def _change(
         self, slot: int, row_key: bytes, listed: bytes, base: bytes, record: bytes
     ) -> tuple[bytes, bytes] | None:
-        """Returns the records (before, after) that a row has if it takes `record` from another node. Returns None if the
-        caller has to merge `record`, because it can be neither taken as it is nor applied as a delta.
+        """Returns the row's records before and after it takes `record` from another node, or None if `record` needs a merge.
 
-        `base` has the checksum of the record from which `record` was made. `listed` is the memtable's record, which does not
-        match `base`. It is _UNLISTED if the memtable lacks the row, but the cache or the disk may have it.
+        `listed` is the memtable's record, which does not match `base`, or _UNLISTED if the cache or the disk may have the row.
         """
         # hot path
         found = self._find_older(slot, row_key) if listed is _UNLISTED else listed
@@ -320,13 +298,6 @@ class Records:
                 del self._cache.pin_users[row_key], self._cache.pinned[row_key]
 
     def names(self, bucket: bytes, start: int, end: int, limit: int, then: NamesCallback) -> bool:
-        """Begins to list about `limit` keys of a bucket with start <= position < end. Returns False if too many walks are
-        waiting.
-
-        `then` gets two arguments. The first is the ascending (position, key) pairs, or None after a failed read. The second
-        is the position below which the list is complete.
-        """
-
         def listed(rows: list[tuple[int, bytes]] | None, upto: int) -> None:
             then(None if rows is None else sorted({(position, key_of(row_key)) for position, row_key in rows}), upto)
 
@@ -341,9 +312,7 @@ class Records:
 
     @property
     def mended(self) -> int:
-        """Returns how many errors in the summaries were corrected since the store opened, by Merkle leaf or by bucket and
-        slot.
-        """
+        """Returns how many errors in the summaries were corrected since the store opened."""
         return self._summaries.mended
 
     @property
@@ -357,11 +326,6 @@ class Records:
         return {prefix: each.size_bytes for prefix, each in counts.items() if each is not None}
 
     def counts_by_slot(self, bucket: bytes) -> tuple[Mapping[int, int], dict[int, int]]:
-        """Returns two mappings that describe a bucket, each by slot.
-
-        The first has the slot's numbers of records, keys and bytes, as bit fields of one integer (counts.py). The second has
-        how many of the counted keys are known to have expired.
-        """
         summary = self._summaries.buckets.get(bucket)
         return summary.counts if summary else {}, self._summaries.expired.by_slot(bucket)
 
@@ -389,11 +353,6 @@ class Records:
         return self._expiries.has_more
 
     def cached(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
-        """Begins to list about `limit` rows of the `memory` buckets with start <= position < end, in the `wanted` slots.
-
-        `then` gets the (row key, checksum) pairs, and the position below which they are complete. Returns False if too many
-        walks are waiting.
-        """
         search_page = self._searcher(checksum_if(bool), inf, then)
         return self._walks.add(Walk(set(self._memory_buckets), start, end, limit, wanted, search_page, removed=False))
 
@@ -406,34 +365,21 @@ class Records:
         accepts: Callable[[bytes], bool],
         then: DigestsCallback,
     ) -> bool:
-        """Begins to search about `limit` rows with start <= position < end, in the `wanted` slots. Returns False if too many
-        walks are waiting.
-
-        `then` gets the (row key, checksum) pair of each record for which `accepts` is true, and the position that the search
-        has reached.
-        """
         search_page = self._searcher(checksum_if(accepts), inf, then)
         return self._walks.add(Walk(self._summaries.live, start, end, limit, wanted, search_page, removed=False))
 
     def read_range(
         self, start: int, end: int, limit: int, wanted: bytes, bytes_max: int, then: DigestsCallback
     ) -> bool:
-        """Begins to read the records with start <= position < end in the `wanted` slots, up to about `limit` rows or
-        `bytes_max`.
-
-        `then` gets the (row key, record) pairs, and the position below which they are complete. For a large record, it gets
-        only the checksum. Returns False if too many walks are waiting.
-        """
         page = RecordPage(bytes_max)
         return self._walks.add(
             Walk(self._summaries.live, start, end, limit, wanted, partial(page.end, then), page=page)
         )
 
     def read_rows(self, slots: Sequence[int], start: bytes) -> Iterator[Run] | None:
-        """Returns an iterator over the records of these slots, from the engine's key `start` on. A worker has to advance it.
+        """Returns an iterator, for a worker, over the records of these slots from the storage key `start` on.
 
-        Returns None if the caller has to ask again later. That happens while one of the slots was dropped and its rows are
-        still being removed. It also happens if the slots have unflushed ingested rows; the method then requests a flush.
+        Returns None if the caller has to ask again later, because a slot is being dropped or has unflushed ingested rows.
         """
         if self._dropped.slots and any(map(self._dropped.slots.__getitem__, slots)):
             return None
@@ -453,12 +399,6 @@ class Records:
         wanted: bytes = b"",
         matches: Matches | None = None,
     ) -> bool:
-        """Begins to call the function `verdict` on about `limit` records of a bucket with start <= position < end. Returns
-        False if too many walks are waiting.
-
-        `then` gets a (row key, result) pair for each result that is not empty, and the position below which the list is
-        complete. The walk may skip slots that are not `wanted`, and keys for which `matches` is false.
-        """
         wanted = wanted or self._summaries.occupied(bucket)
         # Without this limit, the walk would list memory far beyond the end of the engine's page.
         if self._has_older and not wanted:
@@ -481,20 +421,16 @@ class Records:
         return sum(len(bucket.entries) for bucket in self._memory_buckets.values())
 
     def victim(self) -> tuple[int, bytes, bytes] | None:
-        """Returns (slot, row key, record) of the next key to evict, or None if all `memory` buckets are within their limits."""
         for bucket in self._memory_buckets.values():
             if victim := bucket.victim():
                 return victim
         return None
 
     def spill(self, slot: int, row_key: bytes) -> None:
-        """Turns a key of a `memory` bucket into an ordinary row on the disk, instead of evicting it."""
         self._memory_buckets[row_key[:BUCKET_BYTES]].spill(slot, row_key)
 
     def layers(self) -> list[list[dict[bytes, bytes]]]:
-        """Returns the memtable, followed by the frozen memtable during a flush. Each is a list with a dictionary for each
-        slot.
-        """
+        """Returns the memtable, and during a flush also the frozen memtable. Each has a dictionary for each slot."""
         return [self.tables, self._frozen] if self._frozen else [self.tables]
 
     @property
@@ -551,30 +487,20 @@ class Records:
         return others
 
     def _convert(self, slot: int, row_key: bytes) -> None:
-        """Puts a cached collection that is stored as one row into the memtable, so that the next flush stores it as pages
-        (S10).
-
-        It does nothing while a flush runs, or if pages are not allowed for the row.
-        """
+        """Puts a cached collection without pages into the memtable, so that the next flush stores it as pages (S10)."""
         is_live = self._live is None or row_key[:BUCKET_BYTES] in self._live
         if self.writes_pages and is_live and may_have_pages(row_key) and self._frozen is None:
             self._rewrite(slot, row_key)
 
     def _rewrite(self, slot: int, row_key: bytes) -> bool:
-        """Copies a record that is in memory outside the memtable, as in the cache, into the memtable, so that it is flushed
-        again.
-
-        Returns False if the memtable already has the row, or if memory has no record of the row.
-        """
+        """Copies a record from the rest of memory into the memtable, so that it is flushed again. Returns whether it did."""
         if row_key in self.tables[slot] or not (record := self._find_older(slot, row_key)):
             return False
         self.put(slot, row_key, None, record)
         return True
 
     def _rewrite_range(self, lost: LostRange) -> Iterator[None]:
-        """Copies the cached records of a key range that disk damage has destroyed into the memtable, so that a flush stores
-        them again. It yields now and then, so that the caller can pause.
-        """
+        """Copies the cached records of a lost range into the memtable, and yields now and then."""
         count = 0
         for number, first in enumerate(lost.slots[:SHARDS]):
             of_buckets = [row_key for bucket in self._memory_buckets.values() for row_key in bucket.row_keys(first)]
@@ -589,18 +515,12 @@ class Records:
                     yield
 
     def _peek(self, slot: int, row_key: bytes) -> bytes | None:
-        """Returns the row's record from memory, b"" if the row is surely absent, or None if only the disk can tell.
-
-        Unlike `find`, it never reads the engine, and does not count as a use of a key in a `memory` bucket.
-        """
+        """Returns what `find` would, but never reads the engine, and counts as no use of a key in a `memory` bucket."""
         record = self.tables[slot].get(row_key)
         return self._find_older(slot, row_key) if record is None else record
 
     def _in_memory(self, slot: int, row_keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
-        """Returns the record of each of these row keys that has an entry in memory, by row key. All rows are of one slot.
-
-        The record is b"" for a row that is known to be absent, and None for a damaged row.
-        """
+        """Returns what memory has of these rows of one slot, by row key: a record, b"" if absent, or None if damaged."""
         found = self._cache.entries_among(slot, row_keys) | self._ingested.rows_among(slot, row_keys)
         for table in filter(None, (layer[slot] for layer in self.layers())):
             found.update(filter(table.__contains__, row_keys))
@@ -609,11 +529,9 @@ class Records:
         return {row_key: self._peek(slot, row_key) for row_key in sorted(found)}
 
     def _older_of(self, slot: int, row_key: bytes, base: bytes | None) -> bytes:
-        """Returns the record that a `put` replaces when the memtable lacks the row, or b"" if memory has no such record.
+        """Returns the record that a `put` replaces when the memtable lacks the row, or b"" if memory has none.
 
-        The summaries cannot subtract a replaced record that is only on disk. So the method has the slot's summaries rebuilt
-        if the disk may have one. It skips the rebuild for hints, which are in no summary, and if `base` is b"", which means
-        that the row was absent.
+        The summaries cannot subtract a record that is only on disk. So if the disk may have one, they are rebuilt for the slot.
         """
         record = self._find_older(slot, row_key)
         if record is None and base != b"" and not row_key.startswith(HINTS.prefix):  # hints are removed unread
@@ -621,10 +539,7 @@ class Records:
         return record or b""
 
     def _find_older(self, slot: int, row_key: bytes) -> bytes | None:
-        """Returns a row's record from the parts of memory other than the memtable, such as the frozen memtable and the cache.
-
-        Returns b"" if the row is surely absent, and None if memory cannot tell.
-        """
+        """Returns a row's record from memory outside the memtable, b"" if it is surely absent, or None if memory cannot tell."""
         if self._lost and storage_key(slot, row_key) in self._lost:
             return None
         if self._dropped.slots and self._dropped.has(slot, row_key):
@@ -649,9 +564,7 @@ class Records:
         return record
 
     def _evicted(self, row_key: bytes) -> None:
-        """Notes that memory no longer has all records of the row's slot. A key of that slot that memory lacks then has to be
-        looked up in the engine.
-        """
+        """Notes that the row's slot is no longer complete."""
         prefix = row_key[:BUCKET_BYTES]
         if not (self._complete_count or self._complete_in) or (self._live is not None and prefix not in self._live):
             return

@@ -54,12 +54,7 @@ class _Request:
 
 
 class SlotDrops:
-    """Drops whole slots from one store without reading their rows. Only one drop runs at a time.
-
-    A drop first *hides* the rows, so that they count as absent, and then *purges* them from the cache and the engine. A
-    *checkpoint* is a flush after which a job such as a backup reads the engine. A slot's *summaries* are its Merkle hashes
-    and its counts of keys and bytes. The *scrub* is a slow background read that rebuilds summaries.
-    """
+    """The drops of one store, of which one runs at a time."""
 
     def __init__(
         self,
@@ -73,10 +68,7 @@ class SlotDrops:
         on_failed: Callable[[BaseException], None],
         clock_ms: Callable[[], float],
     ) -> None:
-        """Sets up the drops, and resumes the purge of a drop that a stop or a crash has interrupted.
-
-        `restart_reads` makes the reads and listings that are under way begin again.
-        """
+        """Resumes the purge of a drop that a stop or a crash has interrupted."""
         self._dropped = dropped
         self._summaries = summaries
         self._cache = cache
@@ -113,10 +105,7 @@ class SlotDrops:
         self._steps = self._weigh(self._request, slots[:SLOTS_MAX])
 
     def step(self) -> bool:
-        """Does a little work on the present drop. Returns whether it has to be called again before the next flush begins.
-
-        Call it only while no flush is under way.
-        """
+        """Does a little work, while no flush runs. Returns whether it has to be called again before the next flush begins."""
         for _ in self._steps:
             return True
         if (purge := self._purge) is None:
@@ -132,10 +121,9 @@ class SlotDrops:
         return False
 
     def holds_flush(self, is_checkpoint: bool, staged: Collection[int]) -> bool:
-        """Returns whether the next flush has to wait until the hidden rows of dropped slots are purged.
+        """Returns whether the next flush has to wait until the hidden rows are purged.
 
-        While rows are hidden, a checkpoint always waits. Another flush waits if it would write to a dropped slot. `staged`
-        has the slots for which the flush writes rows that are not in the memtable.
+        `staged` has the slots for which that flush writes rows that are not in the memtable.
         """
         slots = self._dropped.slots
         if not slots:
@@ -145,12 +133,10 @@ class SlotDrops:
         return bool(self._slots_with_rows(compress(range(ALL_SLOTS), slots), self._dropped.ranges))
 
     def begin_flush(self, is_checkpoint: bool, staged: Collection[int]) -> None:
-        """Carries out the requested drop as a flush begins: asks for approval, hides the rows of the slots, and begins their
-        purge.
+        """Carries out the requested drop as a flush begins, unless that flush is a checkpoint. All rows must be settled.
 
-        If the memtable has rows of the requested slots, the drop is postponed once, to the next flush. It then leaves out the
-        slots that still have rows in the memtable. It also leaves out the slots in `staged`, which have unfinished writes
-        outside the memtable. No drop happens at a checkpoint. The summaries must be up to date with all rows.
+        If the memtable has rows of the requested slots, the drop waits for one more flush, and then leaves out the slots that
+        still have some. It also leaves out the `staged` slots, which have unfinished writes outside the memtable.
         """
         request = self._request
         if request is None or not request.is_weighed or is_checkpoint:
@@ -184,10 +170,7 @@ class SlotDrops:
         self._reclaiming_bytes = 0 if self._purge is not None else self._dropped.unreclaimed_bytes
 
     def end_reclaiming(self, has_succeeded: bool) -> bool:
-        """Notes that a rewrite of the engine's files has ended. Returns whether the rewrite has freed space of dropped slots.
-
-        If so, the caller has to flush, because a flush stores how much of that space is still in use.
-        """
+        """Returns whether the ended rewrite has freed space of dropped slots. If so, the caller has to flush to store that."""
         size_bytes = self._reclaiming_bytes * has_succeeded
         self._reclaiming_bytes = 0
         self._dropped.unreclaimed_bytes -= size_bytes
@@ -196,11 +179,7 @@ class SlotDrops:
     # -- private
 
     def _weigh(self, request: _Request, slots: Sequence[int]) -> Iterator[None]:
-        """Stores the size in bytes of each of the slots in `request.sizes`, and yields after each slot.
-
-        It stops once the measured slots have BTREE_BYTES_MAX of rows in the B-tree engine, which deletes slowly. This drop
-        then leaves out the remaining slots.
-        """
+        """Notes the size of each slot in `request.sizes`, until they have BTREE_BYTES_MAX in the B-tree. Yields after each."""
         btree_bytes = 0
         for slot in slots:
             request.sizes[slot] = 0
@@ -215,11 +194,8 @@ class SlotDrops:
         request.is_weighed = True
 
     def _hashed_ranges(self) -> Ranges:
-        """Returns the ranges of bucket prefixes whose rows a drop removes. They cover the buckets in the Merkle tree, and the
-        buckets that were emptied or dropped.
-
-        They leave out hints, buckets that are in-memory caches, and buckets that the node does not know yet. The ranges are
-        wide, so that a slot needs few range tombstones.
+        """Returns the ranges of all bucket prefixes but those of hints, of `memory` buckets and of buckets that the node does not
+        know yet. The ranges are wide, so that a slot needs few range tombstones.
         """
         summaries = self._summaries
         future = [
@@ -262,10 +238,7 @@ class SlotDrops:
         )
 
     def _forget_notes(self) -> Iterator[None]:
-        """Removes the hidden rows from the store's cache of deleted and expired records, and from its list of expired keys.
-
-        It yields now and then, so that the caller can pause.
-        """
+        """Removes the hidden rows from the remains of dead records and from the notes of expired keys. Yields now and then."""
         remains = self._summaries.remains
         has = self._dropped.has
         row_keys = list(remains.by_row)
@@ -277,11 +250,9 @@ class SlotDrops:
         yield from self._summaries.expired.clear_rows(has)
 
     def _empty_summaries(self, slots: Sequence[int]) -> Iterator[None]:
-        """Sets the summaries of the dropped slots to empty, so that the scrub need not rebuild them. It yields after each
-        slot.
+        """Empties the summaries of the dropped slots, and yields after each. No further flush begins until it has ended.
 
-        It leaves a slot to the scrub if the slot was written since the drop, or if the engine has lost rows to damage. No
-        further flush begins before this generator has ended.
+        It leaves a slot to the scrub if the slot was written since the drop, or if the engine has lost rows to damage.
         """
         yield from self._forget_notes()
         summaries = self._summaries

@@ -13,10 +13,6 @@ ENTRY_BYTES = 400  # what CPython spends on a page without entries, and on its k
 
 
 class PageCache:
-    """An LRU cache of decoded pages, by their keys in the storage engine. A *page* is a separately stored part of a large
-    collection.
-    """
-
     def __init__(self) -> None:
         self.bytes = self.bytes_max = 0
         self._pages: OrderedDict[bytes, tuple[Page, int]] = OrderedDict()  # each with its bytes
@@ -33,10 +29,7 @@ class PageCache:
         return entry[0]
 
     def insert(self, key: bytes, page: Page) -> None:
-        """Caches a page, and evicts others if the cache is too large.
-
-        The new page stays even if it alone exceeds the limit, because the running command may read it many times.
-        """
+        """Caches a page, and evicts others if needed. The new one stays whatever its size, since a command may read it often."""
         pages = self._pages
         with self._lock:
             if key not in pages:
@@ -46,10 +39,7 @@ class PageCache:
             self._evict()
 
     def resize(self, bytes_max: int) -> None:
-        """Moves the cache's limit toward `bytes_max`, and evicts what no longer fits.
-
-        One call evicts only about SHRINK_BYTES_MAX, because evictions hold the event loop.
-        """
+        """Moves the limit toward `bytes_max`. One call evicts only about SHRINK_BYTES_MAX, because that holds the event loop."""
         self.bytes_max = max(bytes_max, self.bytes - SHRINK_BYTES_MAX)
         if self.bytes > self.bytes_max:
             with self._lock:

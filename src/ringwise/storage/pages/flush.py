@@ -24,12 +24,7 @@ CACHED_AT_ONCE = 64  # pages: a fraction of a millisecond
 
 
 class PageFlush:
-    """Turns the large collections of one flush into rows, and deletes the pages that nobody needs any more.
-
-    A large collection is stored as trees of *pages*, each of which is a row, and a *head*, which is the row of its key and
-    leads to the pages. The *free list* has the stored pages to which no head leads; they are deleted once nobody can read
-    them. A record is *lost* if one of its pages is damaged. A flush that is tried again writes the same rows.
-    """
+    """Turns the large collections of one flush into rows. A flush that is tried again writes the same rows."""
 
     def __init__(
         self,
@@ -39,12 +34,7 @@ class PageFlush:
         may_page: bool,
         on_stored: Callable[[int, bytes], None],
     ) -> None:
-        """Sets up the flush of the large collections in `tables`, the frozen memtable.
-
-        `paged` and `damaged` map row keys to their slots. `paged` has each row whose record has pages, or replaces a record
-        that had some. `damaged` has each row whose record was lost, even if a new record has replaced it. `on_stored` is
-        called with the slot and the row key of each collection whose pages are stored.
-        """
+        """`on_stored` is called with the slot and the row key of each collection whose pages are stored."""
         self._on_stored = on_stored
         self._tables = frozen.tables
         self._reader = reader
@@ -83,10 +73,9 @@ class PageFlush:
         writer.free_pages(was_lost=writer.record is LOST or row_key in self._damaged)
 
     def prepare_small_changes(self) -> Iterator[None]:
-        """Computes the heads and pages of the collections that have changed little, and yields after each collection.
+        """Computes the heads and pages of the collections that have changed little, on the event loop, and yields after each.
 
-        It runs on the event loop, and leaves large changes, and those that need the disk, to `prepare`. Raises ReadFailed and
-        PageUnreadable.
+        It leaves large changes, and those that need the disk, to `prepare`. Raises ReadFailed and PageUnreadable.
         """
         # A worker would compute without pauses, and the loop would have to win the interpreter lock back after each system call.
         for row_key, slot in () if self._reader.unfinished else self._unprepared.copy().items():
@@ -97,9 +86,6 @@ class PageFlush:
             yield
 
     def _is_small_change(self, row_key: bytes, slot: int) -> bool:
-        """Returns whether the row's collection differs from its stored state in so few pages that the event loop can prepare
-        it.
-        """
         key = storage_key(slot, row_key)
         record = self._tables[slot].get(row_key, b"")
         if (stored := snapshot_in(record)) is None or key in self._lost_before or not self._may_have_pages(key):
@@ -107,11 +93,7 @@ class PageFlush:
         return stored.key == key and stored.is_stored_head and memory_size_of(record) <= PREPARED_ON_LOOP
 
     def prepare(self) -> None:
-        """Computes the heads and pages of the collections that `prepare_small_changes` has left.
-
-        It also computes the pages of the collections that are still being built, and so get no head yet. It runs in a worker.
-        Raises ReadFailed and PageUnreadable.
-        """
+        """Computes the remaining heads and pages, and the staged pages, in a worker. Raises ReadFailed and PageUnreadable."""
         self._free_list.reserve(filter(is_page, self._reader.unfinished))
         while self._unprepared:
             self._prepare(*next(reversed(self._unprepared.items())))
@@ -130,20 +112,13 @@ class PageFlush:
         return key in self._writers
 
     def row_of(self, key: bytes, record: bytes) -> bytes:
-        """Returns the bytes that the engine stores under `key` for a decoded record.
-
-        These are the bytes that `prepare` or `prepare_small_changes` has computed, if any, and otherwise the whole encoded
-        record.
-        """
+        """Returns the row that the engine stores for a decoded record: the prepared one, or else the whole encoded record."""
         if key in self._writers:
             return self._writers[key][2].row
         return as_one_row(record, self._may_have_pages(key) and snapshot_in(record) is None)
 
     def merged_with(self, runs: Iterator[Pairs]) -> Iterator[Pairs]:
-        """Merges the pages that this flush writes or deletes into `runs`, and yields the result.
-
-        Both `runs` and the result are short lists of (storage key, value), whose keys ascend from each list to the next.
-        """
+        """Merges the pages that this flush writes or deletes into the short ascending lists of rows in `runs`."""
         pages = self._page_rows()
         page = next(pages, None)
         for run in chain(runs, [None]):
@@ -160,9 +135,7 @@ class PageFlush:
                 yield run
 
     def _page_rows(self) -> Iterator[tuple[bytes, bytes]]:
-        """Returns the new pages, the deletions of pages and the heads of lost records, as ascending (storage key, value)
-        pairs.
-        """
+        """Returns the new pages, the deletions of pages and the heads of lost records, as ascending rows."""
         deleted = merge(*[each.storage_keys() for each in self._free_list.deleted])  # a page may be there twice
         staged = [each.pages for each in self._staged if isinstance(each, StagingWriter)]
         new = chain.from_iterable(sorted(staged + [writer.pages for _, _, writer in self._writers.values()]))
@@ -177,10 +150,8 @@ class PageFlush:
         return self._free_list.rows()
 
     def commit(self) -> Iterator[None]:
-        """Updates memory after the engine has stored the flush. It yields now and then, so that the caller can pause.
-
-        It puts the new free list into effect, and moves the written pages from the frozen memtable to the page cache. Then it
-        runs the callback of each request to store the pages of a collection that is still being built.
+        """Puts the new free list into effect once the engine has the flush, moves the written pages to the page cache, and
+        answers the stagings. It yields now and then.
         """
         self._free_list.commit()
         self._reader.unfinished = {}

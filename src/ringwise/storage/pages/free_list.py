@@ -44,20 +44,10 @@ class FreedPages:
 
 
 class FreeList:
-    """Lists the stored pages that no stored head leads to. A *page* is a row with a part of a large collection, and a *head*
-    is the collection's root row.
-
-    A page is listed after a newer page has replaced it, or before its head is stored. A flush deletes a listed page once no
-    version of the collection in memory can read it.
-    """
+    """The free list as the last flush has stored it, with what the scrub has added since."""
 
     def __init__(self, engine: Engine, replayed: Fork, now_ms: float) -> None:
-        """Loads the list from the engine.
-
-        The collections that the node replays from the commit log at its start may need any of the loaded pages. Each such
-        collection refers to the object `replayed`. So the pages are kept until Python frees `replayed`, or until KEPT_MS_MAX
-        has passed.
-        """
+        """Loads the list. Replayed collections may need any of its pages, so these stay while `replayed` is referenced."""
         try:
             rows = engine.summaries(KEY, KEY + b"\0", 1)
         except ReadFailed:  # a node with a damaged disk has to start. Such heads are then lost records (writer.py)
@@ -66,9 +56,7 @@ class FreeList:
         self.freed = [FreedPages(name, PageSet(words), pin, now_ms) for _, row in rows for name, words in _decode(row)]
 
     def unused(self, now_ms: float) -> list[FreedPages]:
-        """Returns the list's entries whose pages may be deleted. Either no version of their collection in memory can read
-        these pages, or the pages have been listed for KEPT_MS_MAX.
-        """
+        """Returns the entries whose pages may be deleted: no state in memory can read them, or they are KEPT_MS_MAX old."""
         return [each for each in self.freed if each.pin() is None or now_ms >= each.freed_ms + KEPT_MS_MAX]
 
     def unused_bytes(self, now_ms: float) -> int:
@@ -76,29 +64,18 @@ class FreeList:
         return sum(len(each.numbers) for each in self.unused(now_ms)) * PAGE_BYTES
 
     def staged_slots(self) -> set[int]:
-        """Returns the slots with listed pages that may yet get a stored head. Such pages belong to a collection that is still
-        being built, or to one that was replayed from the commit log.
-        """
+        """Returns the slots with listed pages that may yet get a head: those of unfinished or replayed collections."""
         return {int.from_bytes(each.prefix[:2]) for each in self.freed if isinstance(each.pin(), Fork)}
 
     def rows_for(self, freed: Collection[FreedPages]) -> Pairs:
-        """Returns the (key, value) pairs that a flush writes to replace the stored list by `freed`.
-
-        The whole list is one pair. If `freed` is empty, the result deletes the stored list, or is empty if the present list
-        is empty, too.
-        """
+        """Returns the row that a flush writes or deletes to replace the stored list by `freed`, if one is needed."""
         if not freed:
             return [(KEY, b"")] if self.freed else []
         return [(KEY, msgpack.encode([(each.prefix, each.numbers.words) for each in freed]))]
 
 
 class NextFreeList:
-    """The free list as it will be after one flush. `commit` makes it the present list.
-
-    A large collection is stored as numbered rows, its *pages*, and a root row, its *head*. The *free list* has the stored
-    pages to which no stored head leads. A flush deletes them once nobody can read them, or after a time limit. A `prefix` is
-    the common beginning of the storage keys of one collection's pages.
-    """
+    """The free list as it will be after one flush. A `prefix` is what the storage keys of one collection's pages begin with."""
 
     def __init__(self, present: FreeList, now_ms: float) -> None:
         self._present = present
@@ -114,9 +91,7 @@ class NextFreeList:
                 self._kept[each.prefix].append(each)
 
     def end_of(self, prefix: bytes) -> int:
-        """Returns a page number above those of all pages with this prefix that are on the free list, or that this flush
-        writes.
-        """
+        """Returns a number above those of all pages with this prefix that are on the free list, or that this flush writes."""
         return self._ends[prefix]
 
     def reserve(self, storage_keys: Iterable[bytes]) -> None:
@@ -142,11 +117,9 @@ class NextFreeList:
             each.freed_ms = self._now_ms
 
     def take(self, numbers: PageSet, snapshot: StoredSnapshot) -> None:
-        """Takes the pages with these numbers off the free list, because `snapshot`, a newly stored version of their
-        collection, uses them.
+        """Takes these pages off the free list, because the newly stored `snapshot` uses them.
 
-        Older versions in memory may still read these pages. Each such version gets a reference to `snapshot`, because the
-        pages of a snapshot are not deleted while the snapshot is referenced.
+        Older states in memory may still read these pages. So each gets a reference to `snapshot`, which keeps its pages alive.
         """
         for each in self._kept.pop(snapshot.prefix):
             if (pin := each.pin()) is not None:

@@ -21,11 +21,6 @@ from ringwise.storage.summaries.summaries import Summaries, Tables
 
 
 class LostCollections:
-    """Declares a large collection *lost* if one of its *pages*, the rows in which it is stored, is damaged.
-
-    A lost record counts as damaged, so that the other replicas send their copies to replace it.
-    """
-
     def __init__(
         self,
         reader: PageReader,
@@ -34,9 +29,7 @@ class LostCollections:
         peek: Callable[[int, bytes], bytes | None],
         on_lost: Callable[[int, bytes], None],
     ) -> None:
-        """Keeps its arguments. `on_lost` is called with the slot and the row key of a lost record, to remove it from the
-        memtable.
-        """
+        """`on_lost` gets the slot and the row key of a lost record, and removes it from the memtable."""
         self._reader = reader
         self._summaries = summaries
         self._reads = reads
@@ -44,11 +37,9 @@ class LostCollections:
         self._on_lost = on_lost
 
     def judge_faults(self) -> None:
-        """Handles the page reads that have failed since the last call. It declares each record lost that needs a damaged
-        page.
+        """Declares each record lost that needs a page which was found damaged since the last call.
 
-        If a read has failed with an I/O error, or if the present record no longer needs the page, nothing is lost. The method
-        then only requests a rebuild of the slot's Merkle hashes and counts.
+        After an I/O error, or if the present record no longer needs the page, it only has the slot's summaries rebuilt.
         """
         faults = self._reader.faults
         while faults:
@@ -71,10 +62,9 @@ class LostCollections:
         self._on_lost(slot, row_key)
 
     def freeze(self, tables: Tables) -> dict[bytes, int]:
-        """Returns the slot of each lost record by row key, for the flush that begins now. `tables` is the memtable of that
-        flush.
+        """Returns the slot of each lost record by row key, for the flush of `tables` that begins now.
 
-        After this call, a record no longer counts as lost if `tables` has its replacement, or if its bucket was emptied.
+        Afterwards, a record no longer counts as lost if `tables` has its replacement, or if its bucket was emptied.
         """
         slots = {}
         for key in sorted(self._reader.lost):
@@ -96,11 +86,7 @@ class LostCollections:
 
 
 def _since(snapshot: Snapshot, page: Reference | None = None) -> Iterator[Snapshot]:
-    """Yields `snapshot`, a stored version of a large collection, and then the versions that later flushes have made from it.
-
-    `page` may refer to one stored part of the collection. The function then stops before the first version that lacks this
-    part.
-    """
+    """Yields `snapshot` and those that later flushes have made from it. It stops before the first that lacks `page`."""
     yield snapshot
     while (flushed := snapshot.flushed) is not None and (page is None or page not in flushed.freed):
         yield (snapshot := flushed.snapshot)

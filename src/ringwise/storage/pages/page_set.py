@@ -10,10 +10,7 @@ WORD_BITS = 64
 
 
 class PageSet:
-    """A set of page numbers, as a sparse bitmap. A *page* is a separately stored part of a large collection.
-
-    A page is given as bytes that begin with its number.
-    """
+    """A set of page numbers. A page is given as bytes that begin with its number."""
 
     __slots__ = ("words",)
 

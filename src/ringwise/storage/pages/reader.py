@@ -54,11 +54,7 @@ class PageFault(NamedTuple):
 
 
 class Fork:
-    """Keeps pages from being deleted while no stored head names them.
-
-    It belongs to the successive states of a collection that is being built, or to the states that a start has read from the
-    log.
-    """
+    """Keeps the pages of a collection that is being built, or that a start has replayed, while no stored head names them."""
 
     __slots__ = ("__weakref__", "base", "later")
 
@@ -68,10 +64,7 @@ class Fork:
 
 
 class StoredSnapshot(Snapshot):
-    """One stored version of a large collection, which loads its pages.
-
-    The collection is stored as trees. Their roots are in the row of its key, and each other node is a separate row, a *page*.
-    """
+    """One stored version of a large collection, which loads its pages."""
 
     __slots__ = ("fork", "generation", "key", "later", "prefix", "reader", "roots")
 
@@ -112,8 +105,7 @@ class StoredSnapshot(Snapshot):
     def load_to_change(self, reference: Reference) -> Page:
         """Returns a page that the caller is about to copy and change.
 
-        A page that can be read without waiting is not cached, because the copy will replace it. A page that has to wait for
-        the disk is cached, because the caller may start over after the wait, and then needs the page again.
+        The copy replaces it, so it is cached only if it needs the disk: the caller may then start over, and need it again.
         """
         # hot path
         key = self.prefix + reference[:NUMBER_BYTES]
@@ -140,10 +132,9 @@ class StoredSnapshot(Snapshot):
             yield self._read_encoded(key, reference, rows.get(key))
 
     def load_once(self, references: Sequence[Reference]) -> Iterator[Page]:
-        """Yields the referenced pages in any order, without adding them to the cache. It skips the pages that cannot be read.
+        """Yields the readable ones of these pages in any order, without caching them. Raises PageCold if the caller may not wait.
 
-        It reads many pages in one call of the engine, because each call costs a worker thread a wait for the GIL. Raises
-        PageCold if the caller may not wait for the disk.
+        It reads many pages in one call of the engine, because each call costs a worker a wait for the interpreter lock.
         """
         if references and not may_wait.get():
             raise PageCold(partial(self.load, references[0]))
@@ -177,10 +168,7 @@ class StoredSnapshot(Snapshot):
         return page
 
     def _read_encoded(self, key: bytes, reference: Reference, row: bytes | None) -> bytes:
-        """Returns the encoded page after verifying its checksum. It reads the page from the engine unless `row` is given.
-
-        Raises PageUnreadable if the page is damaged or missing, and PageCold if the caller may not wait for the disk.
-        """
+        """Returns the verified, encoded page from `row`, or else from the engine. Raises PageUnreadable and PageCold."""
         try:
             if row is None and (row := self.reader.row_now(key)) is None:
                 row = self._wait_for(key, reference)
@@ -203,11 +191,7 @@ class StoredSnapshot(Snapshot):
 
 
 class PageReader:
-    """Decodes the heads of one engine's large collections, and reads and caches their pages. Any thread may use it.
-
-    A large collection is stored as trees of *pages*, each of which is a row, and a *head*, which is the row of its key and
-    leads to the pages. A *snapshot* here is one stored state of a collection.
-    """
+    """Decodes the heads of one engine, and reads and caches their pages. Any thread may use it."""
 
     def __init__(self, engine: StoredRows) -> None:
         self.cache = PageCache()
@@ -227,10 +211,9 @@ class PageReader:
         self._threads_in_turn: set[int] = set()
 
     def in_turn[T](self, job: Callable[[], T]) -> T:
-        """Runs the job under a lock, so that only one such job computes at a time. Returns the job's result.
+        """Runs the job under a lock, which the job releases while it waits for a page from the disk.
 
-        Several computing threads would leave the event loop too small a share of the GIL. The job releases the lock while it
-        reads a page from the disk.
+        Several computing threads would leave the event loop too small a share of the interpreter lock.
         """
         with self._computing:
             self._threads_in_turn.add(get_ident())
@@ -240,11 +223,7 @@ class PageReader:
                 self._threads_in_turn.remove(get_ident())
 
     def opened(self, key: bytes, stored: bytes) -> bytes:
-        """Returns the record for `stored`, the engine's row under `key`. An intact head is decoded, and any other row stays
-        bytes.
-
-        If the key's collection is known to have a damaged page, the result is LOST, a placeholder that fails its checksum.
-        """
+        """Returns what `decoded` does, but LOST if the key's collection is known to have a damaged page."""
         # hot path
         if self.lost and key in self.lost:
             return LOST
@@ -269,10 +248,7 @@ class PageReader:
         return snapshot
 
     def row_now(self, key: bytes) -> bytes | None:
-        """Returns the engine's row for a storage key if the read takes only microseconds. An absent row is b"".
-
-        Returns None if the read would take longer. In any thread but that of the event loop, the result is always None.
-        """
+        """Returns the engine's row, or b"" if it is absent. Returns None outside the event loop, or if the read would be slow."""
         # hot path
         return self._engine.get_now(key) if key not in self.unfinished and get_ident() == self.loop_thread else None
 
@@ -289,10 +265,7 @@ class PageReader:
                 self._computing.acquire()
 
     def some_rows(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Reads the rows of these keys in one call of the engine, and returns them by key.
-
-        The result may lack any key, and is empty if the read fails. The caller has to read the missing keys with `row`.
-        """
+        """Reads these rows in one call of the engine. The result may lack any key, which the caller then reads with `row`."""
         keys = [key for key in keys if key not in self.unfinished]
         try:
             return dict(zip(keys, self._engine.get_many(keys), strict=False)) if keys else {}
@@ -310,16 +283,10 @@ def row_of_page(key: bytes, page: Page) -> bytes:
 
 
 def row_of_encoded(key: bytes, content: bytes) -> bytes:
-    """Returns the row that stores one encoded part (*page*) of a large collection: a checksum of key and content, then the
-    content.
-    """
     return xxh3_64_digest(key + content) + content
 
 
 def snapshot_in(record: bytes) -> StoredSnapshot | None:
-    """Returns the `StoredSnapshot` through which a large collection loads its separately stored parts (*pages*).
-
-    Returns None if the record is not a collection with stored pages.
-    """
+    """Returns the snapshot from which a record loads its pages, or None if it is no collection with stored pages."""
     state = collection_in(record)
     return state.rows.snapshot if state is not None and isinstance(state.rows.snapshot, StoredSnapshot) else None

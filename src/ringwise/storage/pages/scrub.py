@@ -30,11 +30,7 @@ _BEHIND = b"\xff" * 16  # the rest of any storage key
 
 
 class PageScrub:
-    """Reads the stored pages of large collections to find damage, and frees the pages to which no collection leads.
-
-    A *page* is a row with a part of a collection. The generators of this class run in a worker, and yield the number of bytes
-    that they have read.
-    """
+    """The scrub of pages. Its generators run in a worker, and yield the number of bytes that they have read."""
 
     def __init__(
         self,
@@ -44,10 +40,7 @@ class PageScrub:
         due: set[tuple[int, bytes]],
         account: Account,
     ) -> None:
-        """Keeps its arguments. `due` has the (slot, bucket prefix) pairs whose pages are to be read.
-
-        `Scrub`, the background check of all records, adds pairs to that set.
-        """
+        """`due` has the (slot, bucket prefix) pairs whose pages are to be read. The scrub of records adds to it."""
         self._engine = engine
         self._worker = worker
         self._free_list = free_list
@@ -117,10 +110,7 @@ class PageScrub:
             self._unnamed.append(FreedPages(prefix, numbers))
 
     def _generations(self, start: bytes, end: bytes) -> Generator[int, None, set[bytes]]:
-        """Returns the distinct prefixes of the pages' storage keys from `start` to `end`.
-
-        A prefix is a key without its page number, so the pages of one stored collection share it.
-        """
+        """Returns the distinct storage keys of the pages from `start` to `end`, without their page numbers."""
         prefixes = set()
         while rows := self._engine.scan(start, end, 1):
             prefixes.add(prefix := rows[0][0][:-NUMBER_BYTES])

@@ -47,11 +47,7 @@ FEW_FREED = 1_024
 
 
 def as_one_row(record: bytes, may_page: bool) -> bytes:
-    """Encodes a record that is completely in memory as a single row of the engine.
-
-    With `may_page`, a collection of suitable size is encoded in the tree format of large collections, but with all nodes of
-    its trees inside this row. Any other record gets its ordinary encoding.
-    """
+    """Encodes a record that is wholly in memory. With `may_page`, a collection of suitable size becomes a head without pages."""
     state = heads.collection_in(record)
     if state is None or not (may_page and heads.is_inline(state) and heads.gets_head(state)):
         return encoded(record)
@@ -70,8 +66,7 @@ class _AllPages:
 class _PageWriter:
     """The base of the classes that number the new pages of one collection, and collect them for a flush.
 
-    A large collection consists of trees. Each node below their roots is stored as a separate row, a *page*. The constructors
-    may raise ReadFailed, PageUnreadable and PageCold, but only before they have freed a page.
+    The constructors may raise ReadFailed, PageUnreadable and PageCold, but only before they have freed a page.
     """
 
     def __init__(self, reader: PageReader, key: bytes, before: Snapshot, free_list: NextFreeList) -> None:
@@ -95,11 +90,8 @@ class _PageWriter:
     def _write(self, trees: Sequence[Tree], unique: bytes, token: object = None) -> tuple[Generation, list[Page]]:
         """Numbers the new pages of the trees, and adds them to `pages`. Returns the generation and the roots to store.
 
-        A *generation* has the name under which a collection's pages are stored, and counts the collection's flushes and
-        pages. If the collection needs a new name, that name is a hash that includes `unique`.
-
-        If a `token` is given, each written page in memory is tagged with the token and with its stored reference. Later
-        versions of the collection can thus tell that the page is stored.
+        A new generation is named by a hash that includes `unique`. With a `token`, each written page in memory is tagged with it
+        and with its reference, so that later states can tell that the page is stored.
         """
         own = self._own
         stored = self._stored
@@ -149,12 +141,7 @@ class StagingWriter(_PageWriter):
 
 
 class CollectionWriter(_PageWriter):
-    """Computes what a flush writes for a key that has or gets stored pages: its `row`, its new `pages`, and the freed pages.
-
-    A large collection is stored as trees of *pages*, each of which is a row, and a *head*, which is the row of its key and
-    leads to the pages. A *snapshot* is one stored version of the collection. The *free list* has the stored pages to which no
-    head leads; they are deleted once nobody can read them.
-    """
+    """Computes what a flush writes for a key that has or gets pages: its `row`, its new `pages`, and the freed pages."""
 
     def __init__(
         self, reader: PageReader, key: bytes, record: bytes, log_offset: int, free_list: NextFreeList, may_page: bool
@@ -186,11 +173,10 @@ class CollectionWriter(_PageWriter):
         self._gone: Container[Reference] = freed if self._shares_pages else _AllPages()  # of `_before`
 
     def free_pages(self, was_lost: bool) -> None:
-        """Puts the stored pages that the new record lacks on the free list, and takes the pages that it uses off that list.
+        """Puts the stored pages that the new record lacks on the free list, and takes those that it uses off that list.
 
-        `was_lost` means that the old record has a damaged page. If such a record shares no page with the new record, this
-        flush deletes the old pages at once. They must not wait on the free list, because `ringwise check` and backups fail as
-        long as the damaged page is on the disk.
+        If the old record `was_lost` and shares no page with the new one, this flush deletes its pages at once, because `ringwise
+        check` and backups fail while the damaged page is on the disk.
         """
         stored = self._stored
         free_list = self._free_list
@@ -206,10 +192,7 @@ class CollectionWriter(_PageWriter):
         return map(self._stored.prefix.__add__, self._freed) if self._stored else iter(())
 
     def commit(self) -> bytes:
-        """Links the collection's old snapshots to its new snapshot. Call it once the engine has stored the flush.
-
-        Returns the record with references in place of the written pages, so that these pages need not stay in memory.
-        """
+        """Links the old snapshots to the new one, once the engine has the flush. Returns the record without its written pages."""
         stored = self._stored
         before = self._before
         self._after.found_names = before.found_names
@@ -242,11 +225,9 @@ class CollectionWriter(_PageWriter):
         return heads.encode_head(self.record, self._trees, generation)
 
     def _take_below(self, page: Page, free: PageSet) -> None:
-        """Sorts the stored pages below `page` into two sets. `_taken` gets those in `free`, the pages of the free list, and
-        `_kept` gets the others.
+        """Adds the stored pages below `page` to `_taken` if they are `free`, and otherwise to `_kept`.
 
-        A new record needs this if it was not made from the stored record, because it may then use pages of the free list. The
-        method does not descend below a page that is not free, since that page's whole subtree belongs to the stored record.
+        It does not descend below a page that is not free, since that page's whole subtree belongs to the stored record.
         """
         if isinstance(page, Leaf):
             return
@@ -261,12 +242,7 @@ class CollectionWriter(_PageWriter):
                 self._kept.add(child)
 
     def _unkept(self, page: Page) -> Iterator[Reference]:
-        """Yields the references to those pages below `page` that the new record no longer uses. `page` is of the stored
-        record.
-
-        It removes the references that both records use from `_kept`, the set of the earlier pages that the new record refers
-        to.
-        """
+        """Yields the references below the stored `page` that the new record lacks, and takes the others out of `_kept`."""
         if self._stored is None or isinstance(page, Leaf):
             return
         unkept = children = cast("list[Reference]", page.children)

@@ -31,11 +31,7 @@ class SlotSummary(NamedTuple):
 
     @classmethod
     def of(cls, row_key: bytes, terms: int, counts: int) -> SlotSummary:
-        """Returns the summary of one row, or of one change of a row.
-
-        `terms` is the row's Merkle hash, or for a change the XOR of the old and the new hash. `counts` has the numbers of
-        records, keys and bytes as bit fields of one integer. The hash is ignored for a bucket that is an in-memory cache.
-        """
+        """Returns the summary of one row, or of one change. `terms` is the row's hash, or the XOR of the old and the new hash."""
         terms = 0 if is_memory_row(row_key) else terms
         return cls(terms << 64 * leaf_of(0, key_of(row_key)), terms, counts)
 
@@ -47,11 +43,7 @@ class SlotSummary(NamedTuple):
 
 
 class BucketSummary(BucketTree):
-    """The Merkle tree of one bucket, and its counts of records, keys and bytes. It tracks what a flush has to store.
-
-    Each slot in use has one *entry* with its hashes and counts, which are the slot's *summary*. A flush reads the entries in
-    place. So each change begins with `open`, which copies the entry if the flush needs it.
-    """
+    """The Merkle tree and the counts of one bucket. Each change begins with `open`, because a flush reads entries in place."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -83,11 +75,7 @@ class BucketSummary(BucketTree):
         return super()._append_entry()
 
     def open(self, slot: int) -> int:
-        """Returns the index of the slot's entry, and notes the slot as changed. The caller may change the entry until the
-        next flush.
-
-        A running flush first gets a copy of the entry, if it needs one.
-        """
+        """Returns the index of the slot's entry, which may be changed until the next flush. A running flush keeps a copy."""
         entry = self.changed.get(slot)
         if entry is None:
             entry = self.changed[slot] = self.entry_of(slot)
@@ -119,10 +107,7 @@ class BucketSummary(BucketTree):
         self._stale.update(self.entries)
 
     def end(self) -> None:
-        """Discards all entries for good, because the bucket was emptied or dropped.
-
-        The next flush deletes the stored summaries. A flush that is under way still sees the old entries.
-        """
+        """Discards all entries of a void bucket. The next flush deletes their rows, and a running one still sees them."""
         self.rewrite()
         super().__init__()
         self.packed_counts = []
@@ -144,11 +129,7 @@ class BucketSummary(BucketTree):
 
 
 class FrozenBucket:
-    """Shows some slots of a bucket as they were when a flush began.
-
-    Each slot has an *entry* with its Merkle hashes and its counts. The entries are shared with the live bucket, and copied on
-    write.
-    """
+    """Some slots of a bucket as they were when a flush began. Their entries are shared with the bucket, and copied on write."""
 
     def __init__(self, bucket: BucketSummary, slots: Collection[int]) -> None:
         self.slots = slots
@@ -167,11 +148,7 @@ class FrozenBucket:
             self._kept[slot] = self._numbers[entry], hashes and hashes[:], self._roots[entry], self._counts[entry]
 
     def to_flush(self, slot: int) -> tuple[bytes, int, int]:
-        """Returns the encoded Merkle leaves, the root hash and the counts that a slot had when the flush began.
-
-        The counts are the numbers of records, keys and bytes, as bit fields of one integer. If the slot was empty and has not
-        changed since, the method frees its entry for other slots.
-        """
+        """Returns a slot's encoded leaves, root and packed counts. If the slot was and still is empty, its entry is freed."""
         # hot path
         if slot in self._kept:
             numbers, hashes, root, counts = self._kept[slot]

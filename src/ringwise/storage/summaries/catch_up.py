@@ -45,19 +45,12 @@ class _Result(NamedTuple):
 
 
 class ReplayedRows:
-    """Updates the *summaries* (Merkle trees, counts and expiry index) for the rows that the node has replayed from the commit
-    log at its start. The node already serves clients meanwhile.
-
-    The *stored* summaries are those of the last flush. The *scrub* is a slow background read that rebuilds summaries.
-    """
-
     def __init__(
         self, summaries: Summaries, engine: Engine, worker: Worker, replayed: Tables, unfinished: Mapping[bytes, bytes]
     ) -> None:
-        """Queues the `replayed` rows, and marks the summaries of their slots as not ready.
+        """Queues the `replayed` rows, and marks their slots as not ready.
 
-        After a crash in the middle of a flush, the stored summaries may count records that the engine does not return (S6).
-        `unfinished` has these records by row key.
+        `unfinished` has, by row key, the records that the stored summaries count but the engine may not return (S6).
         """
         self._summaries = summaries
         self._engine = engine
@@ -102,10 +95,7 @@ class ReplayedRows:
             self._worker.submit(partial(self._compare, tables), partial(self._apply, self._jobs[-1]))
 
     def _compare(self, tables: list[tuple[int, Table]]) -> _Result:
-        """Compares replayed records with the stored records that they replace, and returns the changes for the summaries.
-
-        It runs in a worker.
-        """
+        """Reads the records that the replayed ones replace, in a worker, and returns the changes for the summaries."""
         # hot path: for plain values, `term`, `SlotSummary.of` and `counts.pack` are written out.
         result = _Result({}, [], set(), {})
         hashed = xxh3_64_intdigest
@@ -147,10 +137,7 @@ class ReplayedRows:
         return result
 
     def _stored(self, rows: list[tuple[int, bytes]]) -> Iterator[bytes | None]:
-        """Returns, for each (slot, row key), the record that the stored summaries include.
-
-        The record is b"" if the row was absent, and None if it cannot be read.
-        """
+        """Returns the record that the stored summaries count for each row: b"" if it was absent, and None if it is unreadable."""
         stored: Iterator[bytes | None] = repeat(b"")
         if not self._is_empty:
             stored = read_each(self._engine, list(starmap(storage_key, rows)), READ_KEYS)

@@ -7,6 +7,8 @@ The index keeps a dead record until it is gone, because a round of the collectio
 later. The longer a record has been dead, the less often it is looked at. An expired one that stays is noted (expired.py).
 While a member is away, a dead record is parked (expiry_index.py). One that may still be reclaimed (V12) is also tried again,
 with pauses that have no limit.
+
+A record is *dead* if its key is deleted or expired.
 """
 
 from __future__ import annotations
@@ -60,13 +62,6 @@ class Verdict(Struct, gc=False):
 
 
 class DueRecords:
-    """Finds the records that are due for tombstone collection, by the expiry index.
-
-    The *expiry index* has an *entry* for each row that has to be checked at some time. A record is *dead* if its key is
-    deleted or expired. While a member of the cluster is away, dead records cannot be collected, so their entries are *parked*
-    in a second index. A *verdict* is the result of checking one record.
-    """
-
     def __init__(
         self, summaries: Summaries, engine: Engine, worker: Worker, peek: Peek, flushes: Callable[[], int]
     ) -> None:
@@ -78,11 +73,10 @@ class DueRecords:
         self._index = summaries.expiry_index  # The present question takes its entries from this one.
 
     def find(self, question: DueQuestion, then: DueCallback) -> None:
-        """Takes the next due entries from the expiry index, checks their records, and tells `then` which records to collect.
+        """Takes the next due entries from the expiry index, and judges their records. Only one call may be under way.
 
-        `then` gets the (row key, checksum) pairs of these records, the number of entries taken, and the due time of the next
-        entry. Only one call may be under way. Once all members are back, calls alternate between the parked entries and the
-        others.
+        `then` gets the (row key, checksum) pairs to collect, the number of entries taken, and the due time of the next entry.
+        Once all members are back, calls alternate between the parked entries and the others.
         """
         expiry_index = self._summaries.expiry_index
         parked = self._summaries.parked
@@ -114,11 +108,7 @@ class DueRecords:
     def _judge_all(
         self, question: DueQuestion, row_keys: Sequence[bytes], then: Callable[[list[Verdict]], None]
     ) -> None:
-        """Reads the records of the rows, from memory or in a worker, and calls `then` with a list of the verdicts on them.
-
-        It also caches each dead record without its long values, so that tombstone collection need not read the record again.
-        The caller has to bring the counts and the expiry index up to date with these rows first.
-        """
+        """Calls `then` with the verdicts on these settled rows, from memory or a worker, and keeps the remains of dead ones."""
         slots = list(map(slot_of_row, row_keys))
         known = self._summaries.remains
         verdicts: list[Verdict] = []
@@ -159,11 +149,9 @@ class DueRecords:
     def _read(
         self, question: DueQuestion, rows: list[tuple[int, bytes]], keys: list[bytes], collections: list[Found]
     ) -> tuple[list[Verdict], list[Found]]:
-        """Reads the `rows` from the engine, and checks their records and the already loaded `collections`. It runs in a
-        worker.
+        """Reads the `rows` in a worker, and returns the verdicts on them and on the already loaded `collections`.
 
-        Returns the verdicts, and (slot, row key, record) for each short record that it has left unchecked. The event loop
-        checks these short records itself, because a worker that did so would contend with the loop for the GIL.
+        Short records are returned unjudged instead, because a worker that judged them would contend for the interpreter lock.
         """
         verdicts = []
         short = []
@@ -201,11 +189,10 @@ class DueRecords:
         return verdict
 
     def _note_expired(self, verdicts: list[Verdict], is_flushed: bool) -> list[tuple[bytes, int]]:
-        """Updates `ExpiredKeys`, the list of expired keys that DBSIZE and quotas subtract, from the verdicts.
+        """Updates the notes of expired keys (expired.py) from the verdicts on the records that have not changed since their read.
 
-        It ignores the verdict on a record that has changed since it was read. `is_flushed` means that a flush has ended since
-        the read. A record that is not in memory may then have changed unseen, so its verdict is ignored, too. The result has
-        (row key, 0) for each such record that had expired; the caller has to check these records again.
+        If a flush has ended since, a record that is not in memory may have changed unseen. The result has (row key, 0) for each
+        such record that had expired, which the caller has to check again.
         """
         summaries = self._summaries
         if not summaries.expired.count:

@@ -29,12 +29,6 @@ RUN_GROUPS = 16
 
 
 class ExpiredKeys:
-    """Lists the expired keys whose records are still stored, so that DBSIZE and quotas can subtract them.
-
-    Each listed key has a *note* with its slot, a hash of the key, and its size. The notes of a bucket are divided by hash
-    into *groups*. Each group is stored as one row of the engine.
-    """
-
     def __init__(self) -> None:
         self.count = 0
         self.count_max = 1 << 20  # Further keys are not noted.
@@ -57,10 +51,7 @@ class ExpiredKeys:
         return self._by_bucket[prefix]
 
     def note(self, slot: int, row_key: bytes, size: int | None) -> None:
-        """Adds or updates the note of an expired key, or removes the note if `size` is None.
-
-        It adds no note if there are `count_max` notes already.
-        """
+        """Sets the note of an expired key, or removes it if `size` is None. It adds none beyond `count_max`."""
         hashed = xxh3_64_digest(row_key)
         prefix = row_key[:BUCKET_BYTES]
         name = prefix + (int.from_bytes(hashed[:2]) % GROUPS).to_bytes(2)
@@ -122,21 +113,14 @@ class ExpiredKeys:
         self._count(name[:BUCKET_BYTES], group, 1)
 
     def load_unsized(self, key: bytes, group: bytes) -> None:
-        """Loads a group of notes in the format of release 0.6.0, which has no sizes.
-
-        The next flush stores the group in the new format. A note has the size 0 until tombstone collection checks its record
-        again.
-        """
+        """Loads a group in the format of release 0.6.0. Its notes have the size 0 until their records are checked again."""
         names = (group[at : at + NAME_BYTES] for at in range(0, len(group), NAME_BYTES))
         self.load(key, b"".join(each.ljust(NOTE_BYTES, b"\0") for each in names))
         self._unsized.append(key)
         self._changed.add(key[len(KEYS) :])
 
     def freeze(self) -> Callable[[], Iterator[Pairs]]:
-        """Copies the groups that have changed since the last flush, for the flush that begins now.
-
-        Returns a function that yields the rows of these groups, as short lists of (key, value) in ascending order.
-        """
+        """Returns a function that yields the changed groups as they are now, in short ascending lists of rows, for a flush."""
         rows = [(key, b"") for key in self._unsized]
         self._unsized = []
         rows += [(KEYS + name, self._groups[name]) for name in sorted(self._changed)]

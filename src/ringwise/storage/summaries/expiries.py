@@ -34,10 +34,7 @@ _NONE = field_times.Expiries()
 
 
 class Expiries:
-    """Finds the keys and hash fields that have just expired, for keyspace notifications. It exists only while these are on.
-
-    It reads the *expiry index*, in which an *entry* names a key and the time at which to check that key.
-    """
+    """The search for what has just expired. It exists only while key events are on."""
 
     def __init__(self, summaries: Summaries, engine: Engine, worker: Worker, peek: Peek) -> None:
         self._summaries = summaries
@@ -60,11 +57,9 @@ class Expiries:
         self._buckets = buckets
 
     def note(self, row_key: bytes, due_before_ms: int, life: Lifetime) -> None:
-        """Makes sure that a key that was just written is checked when the key or one of its hash fields expires.
+        """Makes sure that a just written key of a watched bucket is checked when it, or one of its fields, expires.
 
-        It does nothing if the key's bucket has no notifications. `life` has the expiry times of the new record.
-        `due_before_ms` is the time of the replaced record's entry. If that time is still ahead, and is no later than the
-        key's expiry, the old entry serves for the key's expiry.
+        The replaced record's entry at `due_before_ms` is enough if it is still ahead, and no later than the key's expiry.
         """
         if row_key[:BUCKET_NUMBER_BYTES] not in self._buckets:
             return
@@ -84,11 +79,7 @@ class Expiries:
         return bool(self._is_reading or self._due or self._next_row is not None or self._summaries.unsettled)
 
     def find(self, until_ms: int, then: ExpiredCallback) -> None:
-        """Continues the search for keys and fields that have expired by `until_ms`.
-
-        A call either reads entries of the expiry index, or checks a batch of their records and reports the expired ones to
-        `then`. So not every call leads to a call of `then`.
-        """
+        """Either reads more of the expiry index, or checks some records and tells `then` which have expired by `until_ms`."""
         self._summaries.settle(2 * SETTLE_RUN)
         if self._is_reading:
             return
@@ -132,11 +123,7 @@ class Expiries:
         self._next_row = next_row if rows else None
 
     def _read(self, row_keys: list[bytes], until_ms: int) -> dict[bytes, field_times.Expiries]:
-        """Reads the keys' records from the engine, in a worker.
-
-        Returns, by row key, the last time up to `until_ms` at which the key or one of its fields has expired, and the next
-        such time.
-        """
+        """Reads these records in a worker, and returns the expiries just before and after `until_ms` of each, by row key."""
         records = map(
             checked, read_each(self._engine, [storage_key(slot_of_row(row_key), row_key) for row_key in row_keys])
         )
@@ -145,10 +132,9 @@ class Expiries:
     def _judge(
         self, until_ms: int, then: ExpiredCallback, row_keys: list[bytes], on_disk: dict[bytes, field_times.Expiries]
     ) -> None:
-        """Reports to `then` which of the keys have expired by `until_ms`, or have a field that has.
+        """Tells `then` which keys or fields have expired by `until_ms`, and schedules a check of each key's next expiry.
 
-        It also schedules a check for each key's next expiry. `on_disk` has the expiry times that `_read` has found in the
-        engine. A record in memory overrides them, because that record is newer.
+        A record in memory is newer than what `_read` has found `on_disk`.
         """
         expired = []
         for row_key, record in zip(row_keys, self._peek(list(map(slot_of_row, row_keys)), row_keys), strict=True):

@@ -48,9 +48,7 @@ Page: TypeAlias = tuple[list[bytes], list[bytes], bytes | None]
 
 
 class FrozenExpiryIndex:
-    """The changes that one flush writes to the *expiry index*, which lists keys by the time at which to check for their
-    expiry.
-    """
+    """The changes that one flush writes to the index."""
 
     def __init__(self, kind: bytes, entries: dict[int, dict[bytes, None]], taken: set[bytes]) -> None:
         self._kind = kind
@@ -59,11 +57,7 @@ class FrozenExpiryIndex:
         self._taken = taken  # keys of rows
 
     def runs(self) -> Iterator[Pairs]:
-        """Yields the index rows to write, as short lists of (key, value) in ascending order.
-
-        They are the new rows, and a deletion for each row whose keys have been checked. A new row overrides the deletion of a
-        row with the same key.
-        """
+        """Yields the new rows and the deletions of taken rows, in short ascending lists. A new row overrides a deletion."""
         run: dict[bytes, bytes] = {}
         for key, value in merge(((key, b"") for key in sorted(self._taken)), self._new_rows()):
             if len(run) >= ROWS_AT_ONCE and key not in run:
@@ -82,12 +76,7 @@ class FrozenExpiryIndex:
 
 
 class KeyExpiryIndex:
-    """Indexes row keys by the second in which tombstone collection has to check them, their *due time*.
-
-    An *entry* is one row key with its due time. New entries are in memory, and a flush stores them as *index rows* in the
-    engine. While a member of the cluster is away, the entries of deleted and expired records are *parked* in a second such
-    index, which is read only when all members are back.
-    """
+    """One such index. An *entry* is a row key with its due time."""
 
     def __init__(self, engine: Engine, worker: Worker, kind: bytes = DUE) -> None:
         self._kind = kind
@@ -117,19 +106,12 @@ class KeyExpiryIndex:
         entries[row_key] = None
 
     def park(self, row_key: bytes, dead_ms: int) -> None:
-        """Adds an entry that is due at once, for a record that is deleted or expired.
-
-        The entry's second lies far in the past, and follows from a hash of the key. So the entries of a key that is deleted
-        again and again coincide, and each flush stores only one.
-        """
+        """Adds an entry that is due at once. The key's hash sets its second, so that the entries of one key coincide."""
         self.add(row_key, min(dead_ms, 1000 * (xxh3_64_digest(row_key)[0] % PARKED_SECONDS)))
 
     def needs_entry(self, life: Lifetime, before_ms: int) -> bool:
-        """Returns whether a write needs a new entry. `life` has the new record's expiry and due time, and `before_ms` is the
-        replaced record's due time.
-
-        An entry is needed in three cases: the due time moves earlier; the new record has to stay long after its key expires;
-        or the old entry may have been parked.
+        """Returns whether a write needs a new entry: if it brings the due time forward from `before_ms`, if the record outlasts
+        its key for long, or if the old entry may have been parked.
         """
         return (
             life.due_ms < before_ms
@@ -138,27 +120,20 @@ class KeyExpiryIndex:
         )
 
     def find_first(self) -> bool:
-        """Finds the earliest entry in the engine at a start, so that `first_ms` is known.
-
-        Returns whether the engine has any entry. Raises ReadFailed.
-        """
+        """Finds the engine's earliest entry at a start, for `first_ms`. Returns whether there is one. Raises ReadFailed."""
         self._next_key = self.read(self._kind, -1, 0)[2]
         return self._next_key is not None
 
     @property
     def first_ms(self) -> int:
-        """Returns the due time of the earliest entry, or a time far in the future if there is none.
-
-        Entries in the engine count only once a read has found them, as in `take` or `find_first`.
-        """
+        """Returns the earliest due time, or a time far ahead. Entries in the engine count only once a read has found them."""
         on_disk = _SECOND_MAX if self._next_key in (None, self._kind) else _second_in(self._next_key or b"")
         return 1000 * min([on_disk, *self._seconds[:1]])
 
     def take(self, until_ms: int, limit: int, then: Callable[[list[bytes]], None]) -> None:
         """Calls `then` with about `limit` row keys that are due by `until_ms`, the earliest first.
 
-        A worker reads the entries if they are in the engine. Flushes keep the taken entries on the disk until `drop_taken` is
-        called, so a crash does not lose them.
+        Flushes keep the taken entries on the disk until `drop_taken`, so a crash does not lose them.
         """
         self.now_ms = until_ms
         last = min(until_ms // 1000, self.kept_from - 1)
@@ -181,10 +156,7 @@ class KeyExpiryIndex:
         then(row_keys)
 
     def drop_taken(self) -> None:
-        """Removes the entries of the last `take` for good.
-
-        If the caller still needs some of them, it has to `add` these again in the same iteration of the event loop.
-        """
+        """Removes the entries of the last `take` for good. The caller has to `add` those that it still needs in this turn."""
         self._taken.update(self._in_hand[1])
         self.unflushed += len(self._in_hand[1])
         self._in_hand = [], []
@@ -200,9 +172,7 @@ class KeyExpiryIndex:
         return self._frozen
 
     def flushed(self) -> None:
-        """Notes that a flush has stored the entries that `freeze` gave to it. From now on, `take` looks for them in the
-        engine.
-        """
+        """Notes that the frozen entries are stored, so that `take` looks for them in the engine."""
         if self._frozen is not None:
             self._first_flushed = min(self._first_flushed, self._frozen.first_second)
             self._frozen = None
@@ -214,10 +184,7 @@ class KeyExpiryIndex:
             self._next_key = min(self._next_key or first, first)
 
     def between(self, first: int, last: int) -> tuple[list[bytes], bytes]:
-        """Returns the row keys of the entries in memory that are due in the seconds `first` to `last`. The entries stay.
-
-        The second result is the `start` with which `read` finds the engine's entries for these seconds.
-        """
+        """Returns the row keys in memory that are due in the seconds first..last, and the `start` to `read` the engine's from."""
         row_keys: list[bytes] = []
         for entries in (self._frozen.entries if self._frozen else {}, self._entries):
             seconds = range(first, last + 1) if last - first < len(entries) else sorted(entries)
@@ -226,12 +193,7 @@ class KeyExpiryIndex:
         return row_keys, _key_of(self._kind, first)
 
     def read(self, start: bytes, last: int, limit: int) -> Page:
-        """Reads about `limit` entries from the engine, from the index row `start` up to the second `last`. It may wait for
-        the disk.
-
-        Returns three things: the row keys of the entries, the keys of the index rows that were read, and the key of the next
-        index row. The last is None at the end of the index.
-        """
+        """Reads about `limit` entries from the engine, from the row `start` up to the second `last`. It may wait for the disk."""
         row_keys: list[bytes] = []
         keys: list[bytes] = []
         rows = min(ROWS_AT_ONCE, limit // ROW_KEYS + 3)

@@ -70,11 +70,7 @@ class Listing:
 
 
 class Listings:
-    """Lists rows with the checksums of their records, for anti-entropy repair and for the *scrub*, the background check of
-    all records. The listings run one at a time.
-
-    Rows are listed in the order of their *positions*. A position consists of a key's slot and hash.
-    """
+    """The listings of one store, which run one at a time."""
 
     def __init__(
         self,
@@ -97,31 +93,19 @@ class Listings:
         self.is_busy = False
 
     def digests(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
-        """Queues a listing of about `limit` rows with start <= position < end. Returns False instead if too many are waiting.
-
-        `then` gets the (row key, checksum) pairs, or None after a failure, and the position below which the list is complete.
-        `wanted` has a byte for each slot, which is 1 if the slot is to be listed; b"" means all slots. A listing of all slots
-        may also correct wrong Merkle leaves in its range.
-        """
+        """Implements `Store.digests` (core/local/interface.py). A listing of all slots may also correct wrong Merkle leaves."""
         if len(self._waiting) >= LISTINGS_MAX:
             return False
         self.add(Listing(start, end, limit, wanted, partial(self._answer, start, not wanted, then)))
         return True
 
     def part_hashes(self, start: int, end: int, part_bits: int, limit: int, then: HashesCallback) -> bool:
-        """Begins to compute a Merkle hash for each equal part of the range from `start` to `end`, which lies in one slot.
-
-        Each part has 2 ** `part_bits` positions. The method reads about `limit` rows, and `then` gets the hashes of the parts
-        that these rows cover completely. Returns False if too many reads of ranges are waiting.
-        """
         live = {prefix for prefix in self._summaries.live if not is_memory_row(prefix)}
         page = PartHashes(start, end, part_bits)
         return self._walks.add(Walk(live, start, end, limit, b"", partial(page.answer, then), page=page))
 
     def records_in(self, slot: int) -> int:
-        """Returns the number of records in a slot, over all buckets in the Merkle tree. It uses the store's counts, and reads
-        no row.
-        """
+        """Returns the number of records that the buckets of the Merkle tree have in a slot, from the counts."""
         buckets = map(self._summaries.buckets.__getitem__, self._summaries.tree.buckets)
         return counts.unpack(sum(each.counts[slot] for each in buckets if slot in each.entries)).records
 
@@ -198,11 +182,7 @@ class Listings:
         self._end(listing, [entry for entry in entries if entry.digest])
 
     def _waits_for_pages(self, listing: Listing, record: bytes) -> bool:
-        """Returns whether the listing has to wait for the disk to learn when a record expires (S10).
-
-        That can happen with a large collection that is only partly in memory, if the listing has to compute counts. A worker
-        then reads the missing parts, and the listing begins again.
-        """
+        """Returns whether a counted listing needs the disk to learn when a record expires (S10). If so, it begins again later."""
         if not listing.counted or type(record) is bytes or quick_lifetime(record) is not None:
             return False
         self._worker.submit(partial(lifetime, record), partial(self._begin_again, listing))
@@ -231,11 +211,7 @@ class Listings:
         then([(entry.row_key, entry.digest) for entry in entries], upto)
 
     def _correct_leaves(self, numbers: range, entries: list[Entry]) -> None:
-        """Recomputes the Merkle leaves with these numbers from the listed rows in `entries`, and corrects the leaves that
-        differ.
-
-        `entries` must have all rows of these leaves.
-        """
+        """Corrects the Merkle leaves with these numbers where they differ from `entries`, which must have all their rows."""
         summaries = self._summaries
         tree = self._summaries.tree
         wrong: dict[tuple[bytes, int], int] = {}  # by bucket and leaf: the difference between the rows and the tree
@@ -261,11 +237,7 @@ def _entry(slot: int, row_key: bytes, record: bytes, counted: bool) -> Entry:
 
 
 def _read(engine: Engine, rows: Sequence[tuple[int, bytes]], counted: bool) -> list[Entry]:
-    """Reads the record of each (slot, row key) from the engine, and returns an `Entry` with its checksum.
-
-    With `counted`, each entry also has the record's counts of keys and bytes, and the time of its next expiry check. A
-    damaged record is counted as one existing key, because most records are one.
-    """
+    """Reads these rows from the engine, and returns their entries. A damaged record counts as one key, as most records do."""
     entries = []
     for (slot, row_key), record in zip(rows, read_each(engine, [storage_key(*row) for row in rows]), strict=True):
         entry = Entry(

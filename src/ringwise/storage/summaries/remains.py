@@ -30,11 +30,7 @@ ENTRIES_MAX = 150_000  # Python rebuilds a dictionary in one go
 
 
 def remains_of(slot: int, row_key: bytes, record: bytes, life: Lifetime, until_ms: int) -> Remains | None:
-    """Returns what tombstone collection needs to remember of a deleted or expired record: the record without its long values,
-    and its share in the store's counts.
-
-    Returns None if the record still has a value at `until_ms`, or belongs to a linearizable key or a large collection.
-    """
+    """Returns the remains of a record, or None if it still has a value at `until_ms` or is of a kind that has none."""
     # hot path
     if type(record) is not bytes or record[FORM_AT] not in (GENERAL, ROWS) or not is_dead(record, until_ms):
         return None
@@ -49,13 +45,10 @@ def remains_of(slot: int, row_key: bytes, record: bytes, life: Lifetime, until_m
 
 
 class KnownRemains:
-    """Caches what tombstone collection knows of rows, so that it need not read them again: the *remains* of deleted and
-    expired records, which are the records without their long values, and the keys of rows that are *gone*, because they were
-    collected.
+    """The remains of dead records, and the keys of the rows that are *gone* because they were collected.
 
-    When the cache is full, the oldest remains make room for new ones. The keys of gone rows are not evicted; new ones are
-    refused instead. The expiry index asks for the oldest keys first, so evicting those would drop each key just before it is
-    needed.
+    When memory is full, the oldest remains make room, but new gone keys are refused: the expiry index asks for the oldest keys
+    first, so evicting those would drop each just before it is needed.
     """
 
     def __init__(self) -> None:
@@ -94,10 +87,7 @@ class KnownRemains:
         return taken
 
     def strike_out(self, written: Sequence[bytes]) -> dict[bytes, Remains]:
-        """Removes the rows that were just `written` from the cache. Returns the remains that these rows had, by row key.
-
-        It also keeps the disk reads that are under way from caching the old records of these rows.
-        """
+        """Forgets these rows, also for the reads that are under way. Returns the remains that they had, by row key."""
         for unwritten in self.reading:
             unwritten.difference_update(written)
         self.take_gone(written)

@@ -50,17 +50,10 @@ class Head(msgspec.Struct, array_like=True):
 
 
 class FrozenSummaries:
-    """The *summaries* of a store (Merkle trees, counts and expiry index) as they were when a flush began.
-
-    Make it only when the summaries include all writes.
-    """
+    """The summaries as they were when a flush began. Make it only when they include all writes."""
 
     def __init__(self, summaries: Summaries, head: Head) -> None:
-        """Freezes the changed summaries for a flush, and removes the summaries of empty buckets from `summaries`.
-
-        `head` is the header row that is stored with the summaries. The caller sets its log offset and the progress of the
-        background check of records. This method computes the other fields, such as a checksum of the counts.
-        """
+        """Completes `head`, in which the caller has set the offset and the scrub's progress. Empty buckets leave `summaries`."""
         self._expiry_index = summaries.expiry_index.freeze()
         self._parked = summaries.parked.freeze()
         self._expired = summaries.expired.freeze()
@@ -78,10 +71,7 @@ class FrozenSummaries:
             del summaries.buckets[prefix]
 
     def runs(self) -> Iterator[Pairs]:
-        """Yields the rows that store the changed summaries, as short lists of (key, value) in ascending order.
-
-        A list may be empty, which only gives the caller a chance to pause.
-        """
+        """Yields the rows of the changed summaries as short ascending lists. An empty list only lets the caller pause."""
         yield from self._expiry_index.runs()
         yield from filter(None, self._parked.runs())
         for prefix, bucket in sorted(self._changed.items()):
@@ -105,12 +95,7 @@ def _row(prefix: bytes, bucket: FrozenBucket, slot: int) -> tuple[bytes, bytes]:
 
 
 def load(engine: Engine, summaries: Summaries) -> Head:
-    """Loads the stored Merkle trees, counts and expired keys into `summaries`, as the store opens. Returns the header row
-    that was stored with them.
-
-    If the stored data cannot be read, or do not match the engine's records, the function marks the summaries of all slots as
-    unknown. A background read of all records then rebuilds them.
-    """
+    """Loads the stored summaries, and returns their head. If they are unreadable or outdated, all slots become unknown."""
     try:
         _load_slots(engine, summaries)
         for row in _rows(engine, expired.KEYS):
@@ -148,8 +133,5 @@ def _load_slots(engine: Engine, summaries: Summaries) -> None:
 
 
 def _rows(engine: Engine, kind: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yields the engine's (key, value) pairs of one kind of per-bucket data, such as Merkle hashes or lists of expired keys.
-
-    Their keys begin with `kind`, which is followed by the prefix of a bucket.
-    """
+    """Yields the stored rows whose keys are `kind`, followed by the prefix of a bucket."""
     return rows_between(engine.summaries, kind, kind + HINTS.prefix, LOADED_ROWS)

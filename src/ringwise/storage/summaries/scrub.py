@@ -34,12 +34,6 @@ WORTH_A_FLUSH = 10_000  # records of unknown slots: their summaries should not b
 
 
 class Scrub:
-    """Reads all records of a store slowly, to find damage and to correct the summaries. A *pass* reads all slots in order.
-
-    A slot's *summary* has its Merkle hashes and its counts of keys and bytes. A summary is *unknown* if it has to be rebuilt
-    from the records. The scrub reads such slots first.
-    """
-
     def __init__(
         self,
         summaries: Summaries,
@@ -91,17 +85,12 @@ class Scrub:
         self._healings += 1
 
     def freeze(self, log_offset: int) -> Head:
-        """Returns the header row that a flush stores with the summaries.
-
-        The row has the scrub's progress and `log_offset`, the offset in the commit log up to which the flush reaches.
-        """
+        """Returns the head, with the scrub's progress, that the flush up to `log_offset` stores with the summaries."""
         self._unflushed = 0
         return Head(log_offset, scrub_slot=self._slot, scrubbed_ms=self._ended_ms)
 
     def step(self) -> None:
-        """Begins to read the next rows, if a pass is due or a summary is unknown, and the budget for background work allows
-        it.
-        """
+        """Begins to read the next rows, if a pass is due or a summary is unknown, and the budget allows it."""
         summaries = self._summaries
         now_ms = self._clock_ms()
         if self._listings.is_busy or not summaries.live:
@@ -137,11 +126,7 @@ class Scrub:
         self._listings.add(listing)
 
     def _is_pass_due(self) -> bool:
-        """Returns whether a pass is under way or should begin. No pass is due until `set_time` has been called.
-
-        A pass should begin when the interval since the last pass is over. It should also begin if the clock was set back, or
-        if the recorded end of the last pass lies far in the future.
-        """
+        """Returns whether a pass is under way or should begin, as it also should after the clock was set back."""
         return bool(
             self._wall_ms
             and (self._slot or self._is_wanted or abs(self._wall_ms - self._ended_ms) >= self._interval_ms)
@@ -177,10 +162,9 @@ class Scrub:
         self._page_keys = max(1, min(PAGE_KEYS, fitting, 4 * self._page_keys))
 
     def _replace(self, slots: range, found: dict[int, dict[bytes, SlotSummary]]) -> None:
-        """Replaces the summaries of these slots by those that the scrub has `found`, and marks them as known and usable.
+        """Replaces the summaries of these slots by those that were `found`, and marks them as known and ready.
 
-        A slot with a damaged record keeps its old summary, unless that is unknown. The old summary still has the hash and the
-        counts that the record had before the damage, and the scrub cannot compute these.
+        A slot with a damaged record keeps a known summary, which still has the hash and the counts from before the damage.
         """
         summaries = self._summaries
         unknown = self._summaries.unknown
@@ -214,9 +198,7 @@ class Scrub:
         self._pass_on(slot, slot + 1)
 
     def _pass_on(self, first: int, end: int) -> None:
-        """Notes that the slots first <= slot < end were just read. If the pass had reached one of them, it goes on at slot
-        `end`.
-        """
+        """Notes that the slots first <= slot < end were read. If the pass had reached one of them, it goes on at `end`."""
         if first <= self._slot < end and self._is_pass_due():
             self._is_wanted &= bool(self._slot)
             self._slot = end % ALL_SLOTS

@@ -15,6 +15,9 @@ Invariants
   exactly its records (rows.py).
 * Each bucket has a summary of its own, so FLUSHDB reads no record.
 * Rows of `memory` buckets are counted, but are in no tree (S7). Hints are in no summary.
+
+The *counts* are the numbers of records, keys and bytes, by bucket and slot. A slot is *ready* if its summaries are complete, and
+*unknown* if the scrub has to rebuild them. A bucket is *live* while it is in use, and *void* once it was emptied or dropped.
 """
 
 from __future__ import annotations
@@ -70,17 +73,6 @@ Tables: TypeAlias = list[dict[bytes, bytes]]
 
 
 class Summaries:
-    """Keeps the *summaries* of a store up to date with its records: the Merkle tree, the counts and the expiry index.
-
-    The *counts* are the numbers of records, keys and bytes, by bucket and slot. The *expiry index* has an entry for each row
-    that tombstone collection has to check at some time. A slot is *ready* if its summaries are known to be complete. The
-    *scrub*, a slow background read, rebuilds those that are not. A bucket is *live* while it is in use.
-
-    Each write first goes into a *journal* in memory. To *fold* the journal is to apply its writes to the tree, and those of
-    simple strings also to the counts. Any other written row is then *unsettled*. To *settle* such a row is to update its
-    counts and its expiry entry.
-    """
-
     def __init__(
         self,
         expiry_index: KeyExpiryIndex,
@@ -129,11 +121,10 @@ class Summaries:
     # -- buckets and slots
 
     def set_live_buckets(self, live: frozenset[bytes], is_void: Callable[[bytes], bool] | None) -> None:
-        """Sets the prefixes of the live buckets. Only live buckets are in the Merkle tree.
+        """Sets the live buckets, which alone are in the Merkle tree, and discards the summaries of void ones.
 
-        `is_void` tells whether the bucket with a prefix was emptied or dropped; None keeps the function of the previous call.
-        The summaries of such buckets are discarded. A bucket that is neither live nor void keeps its summary, because the
-        node may yet learn that the bucket exists.
+        If `is_void` is None, the previous one stays. A bucket that is neither keeps its summary, since the node may yet learn of
+        it.
         """
         self.fold()
         self.live = live
@@ -152,9 +143,7 @@ class Summaries:
             self.void.add_unknown()
 
     def bucket_of(self, prefix: bytes) -> BucketSummary | None:
-        """Returns the summary of the bucket with this prefix, and creates it if needed. Returns None for hints, and for
-        buckets that were emptied or dropped.
-        """
+        """Returns a bucket's summary, which it creates if needed. Returns None for hints and for void buckets."""
         if prefix not in self.live and (prefix == HINTS.prefix or self._is_void(prefix)):
             return None
         bucket = self.buckets.get(prefix)
@@ -165,10 +154,7 @@ class Summaries:
         return bucket
 
     def doubt(self, slot: int) -> None:
-        """Marks the summary of a slot as unknown, so that the scrub rebuilds it from the records.
-
-        That is needed, for example, when a write has replaced a record that could not be read.
-        """
+        """Marks a slot as unknown, for example because a write has replaced a record that could not be read."""
         self.unknown[slot] = 1
         self.tree.forget(slot)
         if self.scrubbed_upto >> POSITION_BITS == slot:
@@ -186,11 +172,7 @@ class Summaries:
                 self.tree.roots[slot] ^= change.root
 
     def add_ingested(self, slot: int, prefix: bytes, change: SlotSummary, lifetimes: Mapping[bytes, Lifetime]) -> None:
-        """Adds `change`, the hashes and counts of new rows that bypass the memtable, to the summary of a bucket in a slot.
-
-        `lifetimes` has the expiry times of the new rows that are deleted or will expire, by row key. The method enters these
-        rows into the expiry index.
-        """
+        """Adds the summary of new rows that bypass the memtable. `lifetimes` has those that are deleted or will expire."""
         self.add(slot, prefix, change)
         if self.scrubbed_upto >> POSITION_BITS == slot:
             self._begin_scrubbed_slot()
@@ -202,10 +184,9 @@ class Summaries:
                 self.note_expiry(row_key, NEVER, life)
 
     def counts(self, prefix: bytes, wanted: bytes) -> Counts | None:
-        """Returns the counts of a bucket in the `wanted` slots, without the changes of unsettled rows.
+        """Returns a bucket's counts in the `wanted` slots, without unsettled changes, or None if such a slot is not ready.
 
-        `wanted` has a byte for each slot, which is 1 if the slot is to be counted. The result is None if a wanted slot is not
-        ready. If `wanted` is b"", the result is the total of all slots, whether they are ready or not.
+        `wanted` has a 1 for each slot to count. If it is empty, the result is the total of all slots, ready or not.
         """
         if not wanted:
             return counts.unpack(self.buckets[prefix].total if prefix in self.buckets else 0)
@@ -215,11 +196,7 @@ class Summaries:
         return counts.unpack(sum(compress(by_slot.values(), map(wanted.__getitem__, by_slot))))
 
     def sizes_of(self, prefixes: Collection[bytes]) -> dict[bytes, tuple[int | None, int]]:
-        """Returns an estimate of (number of keys, bytes) for each bucket prefix.
-
-        The number of keys is None instead of 0 while any slot is not ready. The method settles no row; it counts each new
-        unsettled row as a key.
-        """
+        """Estimates (keys, bytes) for each bucket, and settles no row. Keys are None instead of 0 while a slot is not ready."""
         self.fold()
         totals = {each: counts.unpack(self.buckets[each].total if each in self.buckets else 0) for each in prefixes}
         keys = {prefix: each.keys for prefix, each in totals.items()}
@@ -243,10 +220,7 @@ class Summaries:
             bucket.flushed()
 
     def occupied(self, prefix: bytes) -> bytes:
-        """Returns a byte for each slot, which is 0 if the bucket surely has no row there, and otherwise 1.
-
-        Returns b"", which stands for all slots, if the bucket is not live or may have rows in more than SPARSE_SLOTS.
-        """
+        """Returns a 1 for each slot where the bucket may have rows, or b"", for all slots, if it is not live or not sparse."""
         bucket = self.buckets.get(prefix)
         used = (bucket.entries, self.written_slots) if bucket else (self.written_slots,)
         if prefix not in self.live or max(map(len, used)) > SPARSE_SLOTS:
@@ -257,16 +231,11 @@ class Summaries:
         return bytes(slots)
 
     def with_keys(self, prefix: bytes, start: int, end: int, limit: int) -> tuple[bytearray, int, dict[int, int]]:
-        """Finds the slots in which a bucket may have existing keys, so that a scan can skip the other slots.
+        """Finds the slots between two positions that a scan has to read, because the bucket may have existing keys there.
 
-        `start` and `end` are scan *positions*, each of which consists of a slot and a key's hash. The result has three parts:
-
-        * A byte for each slot, which is 1 if the scan has to read the slot.
-        * The position up to which these bytes are valid. The search ends once it has found `limit` slots to read.
-        * The Merkle root of each skipped slot that has only deleted or expired records, by slot.
-
-        The bytes are empty, and no slot is skipped, unless most of the bucket's records are deleted or expired. They are also
-        empty for a bucket that is an in-memory cache, because it has no Merkle roots.
+        Returns a 1 for each such slot, the position up to which that holds (after `limit` such slots at most), and the Merkle
+        root of each skipped slot that has only dead records. The bytes are empty, and no slot is skipped, for a `memory` bucket
+        or unless most of the bucket's records are dead.
         """
         bucket = self.buckets.get(prefix)
         expired = self.expired.by_slot(prefix)
@@ -307,11 +276,7 @@ class Summaries:
         return not self.written_row_keys and now_ms - self._written_ms > IDLE_MS
 
     def keep_up(self) -> bool:
-        """Folds the journal and settles some rows, at a limited rate. While writes arrive, it waits until a few have
-        gathered.
-
-        Returns False if less than a millisecond or so has passed since its last work, too little to settle even one row.
-        """
+        """Folds the journal and settles some rows, at a limited rate. Returns False if too little time has passed for one row."""
         now_ms = self._clock_ms()
         passed_s = (now_ms - self._settled_ms) / 1000
         allowed = int(passed_s * SETTLED_PER_S)
@@ -336,11 +301,7 @@ class Summaries:
             self._fold(maxsize)
 
     def _put_aside(self) -> None:
-        """Removes the writes of rows that are already unsettled from the journal.
-
-        For each such row, `aside` keeps the checksum that the row's record had before these writes. `_take_up` later turns
-        all these writes of a row into one change.
-        """
+        """Takes the writes of unsettled rows out of the journal, and keeps each such row's earlier checksum in `aside`."""
         # hot path
         aside = self.aside
         rows = self._unsettled
@@ -356,12 +317,7 @@ class Summaries:
             column[:] = compress(column, map(not_, is_again))
 
     def _take_up(self, row_keys: Iterable[bytes]) -> None:
-        """Appends one change to the journal for each of these rows that is in `aside`, and removes the row from `aside`.
-
-        `aside` has the rows whose repeated writes were left out of the journal, each with the checksum of its record before
-        these writes. The change leads from that checksum to the checksum of the present record. A row of an emptied bucket
-        may be gone from the memtable, and then counts as removed.
-        """
+        """Moves each of these rows from `aside` back into the journal, as one change from its earlier to its present checksum."""
         for row_key in filter(self.aside.__contains__, row_keys) if self.aside else ():
             slot, before = self.aside.pop(row_key)
             change = slot, row_key, before, self._layers()[0][slot].get(row_key, b"")[CHECKSUM]
@@ -448,11 +404,7 @@ class Summaries:
         return not self.written_row_keys
 
     def settle(self, limit: int) -> bool:
-        """Folds the journal, and updates the counts and expiry entries of up to `limit` unsettled rows, for about a
-        millisecond.
-
-        Returns whether no unsettled row is left.
-        """
+        """Folds the journal, and settles up to `limit` rows for about a millisecond. Returns whether all are settled."""
         self._fold_before_settling(islice(self._unsettled, limit))
         deadline_ms = self._clock_ms() + SETTLE_MS if self._unsettled else 0.0
         for count in range(1, 1 + min(limit, len(self._unsettled))):
@@ -469,11 +421,7 @@ class Summaries:
                 self._settle(row_key, before)
 
     def _settle(self, row_key: bytes, before: tuple[int, int, int, int]) -> int:
-        """Updates the counts and the expiry index for one row's present record, and returns the length of that record.
-
-        `before` has the row's slot, and the counts, the expiry check time and the size that were noted when the row became
-        unsettled. The result is 0 for a hint, or for a row of an emptied or dropped bucket.
-        """
+        """Updates the counts and the expiry index for a row's present record. Returns its length, or 0 if it has no summary."""
         slot, counted, due_ms, size = before
         record = self._layers()[0][slot].get(row_key, b"")  # A void row may be gone. One that is held is flushed (S13).
         if type(record) is not bytes and has_pages(record):
@@ -497,12 +445,7 @@ class Summaries:
         return len(record)
 
     def _lifetime_or_guess(self, slot: int, record: bytes) -> Lifetime:
-        """Returns when a collection expires, if that can be told without the disk. Otherwise it guesses that it never
-        expires.
-
-        After a guess, the method marks the slot for the scrub, which reads the collection in a worker and corrects the slot's
-        summaries.
-        """
+        """Returns a collection's lifetime. If that needs the disk, it guesses "for ever", and leaves the slot to the scrub."""
         if (life := quick_lifetime(record)) is None:
             self.doubt(slot)
         return life or FOR_EVER

@@ -27,12 +27,7 @@ _GROUP, _REST = slice(2 + BUCKET_BYTES), slice(2 + BUCKET_BYTES + HASH_BYTES, No
 
 
 class PartHashes(RecordPage):
-    """Computes a Merkle hash for each of the equal parts of a range of positions, from the rows that a walk reads.
-
-    A *position* consists of a key's slot and hash, and a *walk* reads the rows of a range of positions. Each part has 2 **
-    `part_bits` positions, and the first part begins at `start`. `in_memory` has the records that the walk has found in the
-    memtables.
-    """
+    """The hashes of the parts from `start` on, each of which has 2 ** `part_bits` positions."""
 
     def __init__(self, start: int, end: int, part_bits: int) -> None:
         super().__init__(BYTES_MAX)
@@ -41,10 +36,7 @@ class PartHashes(RecordPage):
         self._hashes = [0] * (end - start >> part_bits)
 
     def add_memory(self, live: Collection[bytes]) -> None:
-        """Adds the records of `in_memory` to the hashes of their parts.
-
-        It skips the records outside the range, and those whose bucket prefix is not in `live`.
-        """
+        """Adds those records of `in_memory` to their parts' hashes that lie in the range and in the `live` buckets."""
         hashes = self._hashes
         hashed = xxh3_64_intdigest
         part_bits = self._part_bits
@@ -56,10 +48,7 @@ class PartHashes(RecordPage):
                 hashes[part] ^= hashed(row_key + record[CHECKSUM])
 
     def add_stored(self, stored: list[bytes], records: list[bytes]) -> None:
-        """Adds records of the engine to the hashes of their parts. `stored` has their storage keys, in ascending order.
-
-        A row that is also in `in_memory` is skipped, because memory has its newer state.
-        """
+        """Adds the engine's records with the ascending keys `stored` to their parts' hashes, unless memory has a newer state."""
         hashed = xxh3_64_intdigest
         newer = self.in_memory
         first = 0
@@ -76,10 +65,7 @@ class PartHashes(RecordPage):
             first = last
 
     def _add_terms(self, prefix: bytes, keys: list[bytes], terms: list[int]) -> None:
-        """XORs the hash of each row into the hash of the row's part.
-
-        The rows are of the bucket `prefix`. `keys` has their storage keys in ascending order, and `terms` has their hashes.
-        """
+        """XORs the hashes of one bucket's rows, whose storage keys are the ascending `keys`, into the hashes of their parts."""
         starts = [self._start + (part << self._part_bits) for part in range(1, len(self._hashes))]
         bounds = [bisect_left(keys, first_storage_key(prefix, start)) for start in starts]
         for part, (low, high) in enumerate(pairwise([0, *bounds, len(keys)])):

@@ -19,10 +19,7 @@ from ringwise.core.local.interface import DigestsCallback
 
 
 class RecordPage:
-    """Collects the records of the rows that one walk lists, by row key.
-
-    A *walk* lists a limited number of rows in the order of their *positions*. A position consists of a key's slot and hash.
-    """
+    """Collects the records of the rows that one walk lists, by row key."""
 
     reads_much = True  # The walk reads much of each slot, so reading far ahead pays.
     matches: Matches | None = None  # The walk may leave out the keys for which this is false.
@@ -38,11 +35,9 @@ class RecordPage:
         self.on_disk.update(zip(row_keys, records if are_small else map(self._to_send, records), strict=True))
 
     def end(self, then: DigestsCallback, rows: list[tuple[int, bytes]] | None, upto: int) -> None:
-        """Calls `then` with the (row key, record) pairs of the first `rows`, and the position below which that list is
-        complete.
+        """Calls `then` with about `bytes_max` of (row key, record) pairs, and the position below which they are complete.
 
-        The records take up to about `bytes_max`. Records in memory override those of the engine, and removed rows are left
-        out. If the walk has failed, `rows` is None, and `then` gets None.
+        Records in memory override those of the engine, and removed rows are left out. After a failed walk, `then` gets None.
         """
         if rows is None:
             then(None, upto)
@@ -58,10 +53,7 @@ class RecordPage:
         then(list(compress(zip(row_keys, found, strict=False), found)), upto)
 
     def _to_send(self, record: bytes) -> bytes:
-        """Returns the record itself, or only its checksum if it is a large collection (V4) or exceeds `bytes_max`.
-
-        For a damaged record that is too short to have a header, it returns the placeholder checksum UNKNOWN.
-        """
+        """Returns the record, only its checksum if it is a large collection (V4) or too long, or UNKNOWN if it is cut short."""
         size = len(record)
         if size <= FORM_AT:  # cut short
             return UNKNOWN

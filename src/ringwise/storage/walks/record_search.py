@@ -76,15 +76,7 @@ def search(
     names: list[tuple[int, bytes]] | None,
     upto: int,
 ) -> None:
-    """Calls `select` on the record of each row in `names`. Then calls `then` with the (row key, result) pairs whose result is
-    not empty, and with `upto`.
-
-    `names` has a (scan position, row key) pair for each row. If it is None, because the rows could not be listed, `then` gets
-    None.
-
-    `find` looks the records up in memory. A worker reads the other records from the engine, until it has read `bytes_max`.
-    `select` gets None for a record beyond that limit, and for a damaged record.
-    """
+    """Calls `then` with the (row key, selected part) pairs of the rows in `names`, or None if `names` is None, and `upto`."""
     if names is None:
         then(None, upto)
         return

@@ -86,12 +86,7 @@ class Walk(NamedTuple):
 
 
 class Walks:
-    """Lists the row keys of one store from memory and the engine, a page at a time, in the order of the requests.
-
-    A *walk* is one such request. It covers a range of scan *positions*, each of which consists of a key's slot and hash. The
-    memtable has one *table*, a dictionary, for each slot. A large table gets an index, so that it need not be sorted for each
-    page.
-    """
+    """The walks of one store, which run in the order of their requests. A *table* is a memtable's dictionary for one slot."""
 
     def __init__(
         self,
@@ -127,10 +122,7 @@ class Walks:
         return True
 
     def forget_indexes(self) -> None:
-        """Discards the indexes of the large tables. Call it when rows have left the memtable.
-
-        An index tells from its table's length how many rows are new, and that works only while the table loses no row.
-        """
+        """Discards the indexes. Call it when rows have left the memtable, because an index assumes that its table only grows."""
         self._indexes.clear()
 
     def _begin(self, walk: Walk) -> None:
@@ -155,11 +147,7 @@ class Walks:
     # -- memory
 
     def _records_in_memory(self, walk: Walk, page: RecordPage) -> tuple[Rows, int]:
-        """Lists the walk's rows in the memtables, and gives their records to the collector `page`.
-
-        Returns the rows, and the position below which the list is complete. The records are taken now, because a flush may
-        remove them from memory before the walk ends.
-        """
+        """Lists the walk's rows in the memtables, and gives `page` their records now, before a flush can remove them."""
         limit = min(walk.limit, RECORDS_IN_MEMORY) if self.on_disk else walk.limit
         rows, upto = self._in_memory(walk._replace(limit=limit))
         for layer in reversed(self._layers()):
@@ -169,11 +157,7 @@ class Walks:
         return rows, upto
 
     def _unsorted_records(self, walk: Walk) -> tuple[Table, int]:
-        """Returns the records that the memtables have for a walk within one slot, by row key, and a position.
-
-        The records include all rows from `walk.start` up to that position. They may also include rows outside the walk's
-        range. The method takes only about `walk.limit` records from a large table.
-        """
+        """Returns the memtables' records for a walk in one slot, and perhaps others, and the position up to which it has all."""
         records: Table = {}
         upto = walk.end
         for layer in self._layers():
@@ -242,10 +226,7 @@ class Walks:
         return present
 
     def _update_indexes(self, slot: int) -> bool:
-        """Brings the indexes of a slot's large tables up to date, and returns whether they are ready.
-
-        If many rows are new, a worker adds them, and the result is False. `_indexed` then resumes the waiting walks.
-        """
+        """Updates the indexes of a slot's large tables. Returns False if a worker has to, after which waiting walks resume."""
         ready = True
         for layer in self._layers():
             table = layer[slot] if slot < len(layer) else {}
@@ -282,10 +263,6 @@ class Walks:
             self._worker.submit(partial(self._read, walk), partial(self._merge, walk, rows, self._dropped.snapshot()))
 
     def _read(self, walk: Walk) -> tuple[Rows, int]:
-        """Lists the walk's rows in the engine, in a worker. Raises ReadFailed.
-
-        Returns the rows, and the position below which the list is complete.
-        """
         if isinstance(walk.page, PartHashes):
             walk.page.add_memory(walk.live)
         return self._engine.rows(walk.live, walk.start, walk.end, walk.limit, walk.wanted, walk.page)
@@ -315,10 +292,9 @@ class Walks:
 
 
 class _Index:
-    """The row keys of one large *table*, the memtable's dictionary for a slot, in *groups* by hash.
+    """The row keys of one large table, in groups by position. A group is sorted when it is read.
 
-    Each group covers a range of *positions*, which consist of a key's slot and hash. A group is sorted when it is read. New
-    rows are at the end of the table, so the table's length shows how many rows the index lacks.
+    New rows are at the end of the table, so its length shows how many rows the index lacks.
     """
 
     __slots__ = ("_count", "_groups", "_table", "in_worker")
@@ -353,11 +329,7 @@ class _Index:
         return cut(rows, end, walk.limit)
 
     def unsorted(self, start: int, end: int, limit: int) -> tuple[list[bytes], int]:
-        """Returns about `limit` unsorted row keys from the position `start` on, and a position that is at most `end`.
-
-        The result has all keys from `start` up to the returned position. It consists of whole groups, so it may also have
-        keys outside that range.
-        """
+        """Returns whole groups with about `limit` row keys from `start` on, and the position, at most `end`, that they reach."""
         row_keys: list[bytes] = []
         size = 0
         for number, group in enumerate(self._groups_in(start, end), start >> _GROUP_SHIFT):
@@ -375,11 +347,7 @@ class _Index:
 
 
 def _select(row_keys: Iterable[bytes], walk: Walk, slot: int) -> Rows:
-    """Returns the sorted (position, row key) pairs of those row keys that the request `walk` asks for, by bucket and
-    position.
-
-    All row keys are of `slot`. A *position* consists of a key's slot and hash.
-    """
+    """Returns the sorted (position, row key) pairs of those row keys of `slot` that the walk asks for."""
     live = walk.live
     start = walk.start
     end = walk.end
@@ -393,10 +361,7 @@ def _select(row_keys: Iterable[bytes], walk: Walk, slot: int) -> Rows:
 
 
 def _occupied(layers: Sequence[list[Table]], first: int, last: int, wanted: bytes) -> Iterator[int]:
-    """Yields the slots first <= slot < last that have a row in any of the memtables in `layers`.
-
-    If `wanted` is not empty, it has a byte for each slot, and the slots whose byte is 0 are skipped.
-    """
+    """Yields the `wanted` ones of the slots first <= slot < last that have a row in any of the memtables in `layers`."""
     # To pass 16,384 empty slots takes a third of a millisecond.
     for start in range(first, min(last, ALL_SLOTS), SLOTS_AT_ONCE):
         tables = [layer[start : min(last, start + SLOTS_AT_ONCE)] for layer in layers]
@@ -405,10 +370,9 @@ def _occupied(layers: Sequence[list[Table]], first: int, last: int, wanted: byte
 
 
 def cut(rows: Rows, upto: int, limit: int) -> tuple[Rows, int]:
-    """Shortens a sorted list of (scan position, row key) pairs to about `limit` pairs, or fewer if the keys are long.
+    """Shortens sorted rows that are complete below `upto` to about `limit`, or fewer if the keys are long.
 
-    Returns the list, and the position below which it is complete. `upto` is that position for the uncut list. The cut never
-    falls between rows of the same position.
+    Returns them, and the position below which they are now complete. The cut never falls between rows of one position.
     """
     if sum(map(len, map(_row_key_in, rows))) > PAGE_KEYS_BYTES:
         limit = min(limit, bisect_left(list(accumulate(map(len, map(_row_key_in, rows)))), PAGE_KEYS_BYTES) + 1)
@@ -430,14 +394,7 @@ def walk_engine(
     wanted: bytes,
     page: RecordPage | None = None,
 ) -> tuple[Rows, int]:
-    """Lists about `limit` rows with start <= position < end. A *position* consists of a key's slot and hash.
-
-    Returns the ascending (position, row key) pairs, and the position below which the list is complete.
-
-    `keys` is an iterator of the engine, which must end at `end_key(end)`. `live` has the prefixes of the buckets to list.
-    `wanted` has a byte for each slot, which is 1 if the slot is to be listed; b"" means all slots. If `page` is given, it
-    collects the records of the rows.
-    """
+    """Implements `Engine.rows` on an engine's iterator, which must end at `end_key(end)`."""
     # Storage keys sort by slot, then bucket, then position. So a slot is read bucket by bucket, and a page ends where the first
     # bucket reaches the limit. The walk jumps over other slots and buckets.
     prefixes = sorted(live)
@@ -520,11 +477,9 @@ def walk_engine(
 def occupied_ranges(
     keys: KeyIterator, void: Sequence[tuple[bytes, bytes]], first: int, slots: bytes = b""
 ) -> list[tuple[bytes, bytes]]:
-    """Finds where the engine still has rows of the buckets in `void`, a list of ranges (low, high) of bucket prefixes.
+    """Returns a range of storage keys for each slot and each `void` range of bucket prefixes in which the engine has rows.
 
-    Returns a range of storage keys for each slot and each range of `void` that has rows in that slot. The search goes from
-    the slot `first` to the end of the iterator `keys`. If `slots` is not empty, it has a byte for each slot, and the slots
-    whose byte is 0 are skipped.
+    It searches from the slot `first` to the iterator's end. If `slots` is not empty, it skips the slots with a 0 in it.
     """
     ranges: list[tuple[bytes, bytes]] = []
     highs = [high for _, high in void]
@@ -549,8 +504,5 @@ def occupied_ranges(
 
 
 def end_key(end: int) -> bytes:
-    """Returns the first storage key after the slots that a scan up to the position `end` has to read.
-
-    A *position* consists of a key's slot and hash, and `end` is exclusive.
-    """
+    """Returns the first storage key behind the slots that a walk up to the exclusive position `end` has to read."""
     return slots_of_range(0, end)[1].to_bytes(2, "big")
