@@ -22,10 +22,8 @@ _DIGITS = 9  # Boundaries are rounded to so many digits, so that errors of float
 
 
 class Alignment:
-    """Helps to assign the hash slots of a data centre to whole machines first, and then to the processes of each machine.
-
-    Each process is a member of the cluster. `machines` has one stand-in member for each machine. The stand-in has the id of
-    the machine's first process, and the total weight of all processes on the machine.
+    """Stands between the members of a data centre and the planner, which sees only `machines`: one stand-in member for each
+    machine, with the id of its first process and the weight of all.
     """
 
     def __init__(self, members: Sequence[Member]) -> None:
@@ -42,23 +40,18 @@ class Alignment:
         self._machine_ids = {members[node].id: members[nodes[0]].id for nodes in self._processes for node in nodes}
 
     def of_machines(self, owners: Sequence[tuple[bytes, ...]]) -> list[tuple[bytes, ...]]:
-        """Returns the preference lists `owners`, with the id of each process replaced by the id of its machine's stand-in."""
+        """Returns the preference lists with each process replaced by its machine's stand-in."""
         lists = {nodes: tuple(map(self._machine_ids.__getitem__, nodes)) for nodes in set(owners)}
         return [lists[nodes] for nodes in owners]
 
     @property
     def parts(self) -> int:
-        """Returns into how many parts, at most, `divide` splits the slots that one set of machines owns.
-
-        All slots of a part have the same processes as their owners. Rounding to whole slots may add a few parts.
-        """
+        """Returns into how many parts, at most, `divide` splits the slots of one set of machines. Rounding may add a few."""
         return len({each for boundaries in self._boundaries for each in boundaries})
 
     def divide(self, table: Sequence[tuple[int, ...]]) -> list[list[int]]:
-        """Replaces each machine in `table` by one of the machine's processes, and returns the new table.
-
-        `table` lists the owners of each slot as indexes into `machines`. The result lists them as indexes into the members
-        that the constructor got. A machine's slots are divided among its processes in proportion to their weights.
+        """Replaces each machine in a table of owners by one of its processes, which share its slots in
+        proportion to their weights.
         """
         # Each process gets its part of each list, so that it is first as often as it should be.
         slots = _interleaved(range(len(table)), table)
@@ -77,10 +70,7 @@ class Alignment:
 
 
 def _interleaved(slots: Iterable[int], kinds: Sequence[Hashable]) -> list[int]:
-    """Returns the slots in an order in which the slots of each kind are evenly spaced.
-
-    `kinds[slot]` is any value by which the caller classifies a slot. Slots of the same kind keep their order.
-    """
+    """Returns the slots in an order in which those with equal `kinds[slot]` are evenly spaced, and keep their order."""
     by_kind: dict[Hashable, list[int]] = {}
     for slot in slots:
         by_kind.setdefault(kinds[slot], []).append(slot)

@@ -33,7 +33,7 @@ class _Heard(NamedTuple):
 
 
 class Applicants:
-    """Remembers the applicants of which this member has heard lately, and decides whether their data centres count."""
+    """The applicants of which this member has heard lately."""
 
     def __init__(self) -> None:
         self._heard: dict[tuple[str, int], _Heard] = {}  # by address, so that a node that is emptied again counts once
@@ -51,9 +51,8 @@ class Applicants:
         return True
 
     def check(self, document: Document, member: Member, asking: Iterable[Applicant], now_ms: float) -> None:
-        """Raises ChangeRefused if the data centre of the new node `member` does not count.
-
-        `asking` has the applicants of the request that is being answered, which may not have been noted yet.
+        """Raises ChangeRefused if the new node's data centre does not count. Those that are `asking`
+        now count as applicants, too.
         """
         waiting = self._by_datacenter(document, now_ms, asking).get(member.dc, [])
         if reason := _why_waiting(document, member.dc, waiting):

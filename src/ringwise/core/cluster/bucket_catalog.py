@@ -49,7 +49,7 @@ CODE_SHIFT = 48  # operations are grouped by bucket, owners and level; the bits 
 
 
 class _Heads(dict[int, bytes]):
-    """Caches the bytes that precede the key in a bucket's row keys, for each length of key."""
+    """The bytes that precede the key in a bucket's row keys, for each length of key."""
 
     def __init__(self, incarnation: BucketIncarnation) -> None:
         self._incarnation = incarnation
@@ -60,10 +60,7 @@ class _Heads(dict[int, bytes]):
 
 
 class Bucket:
-    """A bucket (a namespace of keys) as this node uses it: its rules, its hash slots, and the prefix of its row keys.
-
-    A *row key* is the key under which the storage engine keeps a client's key. It begins with a prefix that names the bucket.
-    """
+    """A bucket as this node uses it: its rules, its slots, and the prefix of its row keys."""
 
     def __init__(self, rules: BucketRules, default: Level = QUORUM) -> None:
         self.number = rules.number
@@ -93,11 +90,7 @@ class Bucket:
         self.apply_rules(rules, default)
 
     def apply_rules(self, rules: BucketRules, default: Level = QUORUM) -> None:
-        """Makes `rules` the rules of this bucket, and recomputes the attributes that depend on them.
-
-        After FLUSHDB, the new rules give the row keys a new prefix. `default` is the cluster's default consistency level. The
-        callbacks in `watchers` are called if `default` or the bucket's own consistency level has changed.
-        """
+        """Takes over new rules and the cluster's `default` level, and calls the watchers if either level has changed."""
         incarnation = BucketIncarnation(rules.number, rules.incarnation)
         self.rules = rules
         self.label = rules.label
@@ -114,30 +107,18 @@ class Bucket:
                 watcher()
 
     def group_of(self, key: bytes) -> bytes:
-        """Returns the name of the key's *group*, the set of keys that one `MULTI` or script can change atomically (R12).
-
-        The name is the key's hash tag, or else the key itself. In a bucket with the setting `grouped`, all keys form one
-        group, whose name is b"".
-        """
+        """Returns the name of the key's group (R12): its hash tag, or else the key itself. In a grouped bucket, it is b""."""
         return b"" if self.grouped else tag_of(key)
 
     def cursor_of(self, key: bytes) -> int:
-        """Returns the position of the key in the order of SCAN, as a cursor value (R9)."""
+        """Returns the cursor at which a scan finds the key (R9)."""
         return position_of(self.slot_of(key) - self.slots.start, key)
 
     def context_key(self, key: bytes) -> bytes:
-        """Returns bytes that identify the key together with this bucket.
-
-        A causal context is tied to these bytes, so that no other key or bucket accepts the context
-        (core/data/causal_context.py).
-        """
         return context_key(self.number, key)
 
     def visible_siblings(self, record: bytes, wall_ms: int) -> list[Sibling]:
-        """Returns the versions of a key that the command `RW.GET` shows, given the key's stored `record`.
-
-        These are all siblings. If the bucket's policy is `lww` (last write wins), only the newest sibling is returned.
-        """
+        """Returns the versions that `RW.GET` shows: all siblings, or only the newest if the policy is `lww`."""
         return (reading.latest if self.last_wins else reading.siblings)(record, wall_ms)
 
     @property
@@ -145,52 +126,39 @@ class Bucket:
         return self.rules.policy == LWW
 
     def prefers_availability(self, level: Level) -> bool:
-        """Returns whether somebody has chosen availability over agreement for a request at `level` (R23).
-
-        The bucket's owner has done so with ordered conditions or the engine `memory`. A client or an operator has done so
-        with a level that lacks a majority of all copies.
+        """Returns whether availability was chosen over agreement (R23): by the bucket's rules, or by a
+        level without a majority.
         """
         if self.evicts or self.rules.conditions == "ordered":
             return True
         return not (level is QUORUM or level.is_default or level.has_majority(self.copies))
 
     def agreed(self, level: Level) -> Level:
-        """Returns the consistency level of a step that cannot merge, if its client has asked for `level`. That is a level with
-        a majority of all owners and without fallback nodes, unless availability was chosen (R23).
+        """Returns the level of a step that cannot merge: `level`, raised to a strict majority unless
+        availability was chosen (R23).
         """
         if not level.sloppy or self.prefers_availability(level):
             return level
         return RAISED_DEFAULT if level.is_default else RAISED_QUORUM
 
     def conditional(self, level: Level) -> Level:
-        """Returns the consistency level at which a conditional command, such as SET NX, runs if its client has asked for
-        `level`.
-
-        The result is normally LINEARIZABLE. It is `level` itself if the bucket's setting `conditions` is "ordered". That
-        setting lets one node put such commands in order, without Paxos.
+        """Returns the level of a conditional command such as SET NX. With ordered conditions, it needs
+        no Paxos, and keeps `level`.
         """
         return level if self.rules.conditions == "ordered" else LINEARIZABLE
 
     def check(self) -> None:
-        """Raises NoSuchBucket if the bucket was dropped."""
         if self.dropped:
             raise NoSuchBucket(self.label)
 
     def no_room(self) -> OverQuota | DisksFull:
-        """Returns the error for a write that would add data to this bucket while it is full.
-
-        That is OverQuota if the bucket has a quota and does not lack disk space, and otherwise DisksFull.
-        """
+        """Returns the error for a write that would add data to this bucket while it is full."""
         quota_mb = self.rules.quota_mb
         return OverQuota(self.label, quota_mb) if quota_mb and not self.lacks_disk else DisksFull(self.label)
 
 
 class BucketCatalog:
-    """The buckets (namespaces of keys) that exist according to the topology document, the cluster's agreed configuration.
-
-    The storage engine keeps each key under a *row key*, which begins with a prefix of the key's bucket. FLUSHDB gives the
-    bucket a new prefix. Rows are *void* if no bucket has their prefix any more, because their bucket was flushed or dropped.
-    """
+    """The buckets of the present topology document."""
 
     def __init__(self, topology: Topology) -> None:
         self._topology = topology
@@ -204,11 +172,7 @@ class BucketCatalog:
         self.home = self._buckets[0]  # the default bucket
 
     def apply_document(self) -> tuple[frozenset[bytes], frozenset[bytes]]:
-        """Adds, updates and drops buckets to match the current topology document.
-
-        Returns two sets of row key prefixes. The first has the prefixes that have just gone out of use, so that their rows
-        are void. The second has the prefixes that have just come into use.
-        """
+        """Brings the buckets up to date. Returns the prefixes of row keys that have just become void, and those that are new."""
         document = self._topology.document
         rules = document.all_buckets() if document else [BucketRules(number) for number in range(NUMBERED_BUCKETS)]
         default = LOCAL_BY_DEFAULT if self._topology.spans_datacenters else QUORUM
@@ -238,19 +202,15 @@ class BucketCatalog:
         return void, new
 
     def tell_watchers(self) -> None:
-        """Calls the callbacks that are registered in `Bucket.watchers` of any bucket, even of a dropped bucket.
-
-        Call it when something has changed what clients may do. For example, a user has got other rights, or a bucket has
-        become full.
+        """Calls the watchers of all buckets, even dropped ones, because the rights of a user or the
+        room in a bucket have changed.
         """
         for watcher in list(chain(self._of_dropped, *(bucket.watchers for bucket in self))):
             watcher()
 
     def void_ranges(self) -> list[tuple[bytes, bytes]]:
-        """Returns the ranges of row key prefixes (low <= prefix < high) that belong to flushed or dropped data, in ascending
-        order.
-
-        No current or future bucket writes into these ranges, so their rows can be removed slowly.
+        """Returns the ranges of prefixes (low <= prefix < high) of flushed or dropped data, in order.
+        No bucket writes there again.
         """
         document = self._topology.document
         # Numbers that buckets have had: the first of each range, and the one behind the last.
@@ -272,7 +232,6 @@ class BucketCatalog:
         return ranges
 
     def memory_rules(self) -> dict[bytes, BucketRules]:
-        """Returns a dict from row key prefix to rules, for each bucket whose storage engine is `memory`."""
         return {bucket.prefix: bucket.rules for bucket in self._buckets.values() if bucket.rules.evicts}
 
     def __iter__(self) -> Iterator[Bucket]:
@@ -282,20 +241,15 @@ class BucketCatalog:
         return self._buckets.get(number)
 
     def find(self, label: str) -> Bucket | None:
-        """Returns the bucket with this name, or with this number as text if it has no name. Returns None if there is no such
-        bucket.
-        """
+        """Returns the bucket with this name, or with this number as text if it has no name."""
         return next((bucket for bucket in self._buckets.values() if bucket.label == label), None)
 
 
 def context_key(number: int, key: bytes) -> bytes:
-    """Returns bytes that identify a key together with its bucket, and to which the key's causal contexts are tied.
-
-    The bytes are the bucket's `number` followed by the key. For bucket 0, they are the key alone.
-    """
+    """Returns the bytes to which a key's causal contexts are tied, so that no other key or bucket accepts them."""
     return number.to_bytes(BUCKET_NUMBER_BYTES, "big") + key if number else key
 
 
 def code_of(row_key: bytes) -> int:
-    """Returns the bucket number with which a storage key begins, shifted left by CODE_SHIFT bits. This equals `Bucket.code`."""
+    """Returns the `Bucket.code` of a row key's bucket."""
     return int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big") << CODE_SHIFT

@@ -84,28 +84,22 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 def find(document: Document, label: str) -> BucketRules | None:
-    """Returns the rules of the bucket with this name or number, or None if there is no such bucket."""
     return next((rules for rules in document.all_buckets() if rules.label == label), None)
 
 
 def is_name(label: str) -> bool:
-    """Returns whether `label` is a valid name for a bucket. A name begins with a lowercase letter, so a number is no valid
-    name.
-    """
     return _NAME.fullmatch(label) is not None
 
 
 def is_label(label: str) -> bool:
-    """Returns whether the text is a valid name for a bucket, or one of the numbers 0 to 15 of the buckets that always exist."""
+    """Returns whether the text is a valid name for a bucket, or one of the numbers 0 to 15."""
     return is_name(label) or label in map(str, range(NUMBERED_BUCKETS))
 
 
 def create(document: Document, name: str, settings: Settings, waiting: Collection[str] = ()) -> Document | None:
-    """Returns the next topology document, with a new bucket. Returns None if a bucket of that name already has these
-    settings.
+    """Adds a bucket, or returns None if it exists with these settings. Raises ChangeRefused if it cannot be added.
 
-    Raises ChangeRefused if the name or the settings are invalid, the bucket exists with other rules, or there are too many
-    buckets. `waiting` has the data centres whose nodes wait to join. N may name these, too, which lets them in (T7).
+    `waiting` has the data centres whose nodes wait to join. N may name these, too, which lets them in (T7).
     """
     if not is_name(name):
         raise ChangeRefused(
@@ -134,11 +128,7 @@ def create(document: Document, name: str, settings: Settings, waiting: Collectio
 
 
 def _new_rules(rules: BucketRules, settings: Settings) -> BucketRules:
-    """Returns a bucket's `rules` with the `settings` applied. Raises ChangeRefused if the resulting rules are invalid.
-
-    Two settings bring defaults for other rules with them: a different storage engine, and `grouped`, which lets one
-    transaction span all keys of the bucket. These defaults are applied first, so explicit settings override them.
-    """
+    """Applies the settings like `with_settings`, but first the defaults that come with another engine or with `grouped`."""
     if settings.grouped and not is_grouped(rules.number):
         rules = structs.replace(rules, conditions="ordered", r=rules.r or STRONG.name, w=rules.w or STRONG.name)
     engine = settings.engine if settings.engine in ENGINES else rules.engine
@@ -155,14 +145,7 @@ def _new_rules(rules: BucketRules, settings: Settings) -> BucketRules:
 
 
 def _with_own_slots(document: Document, rules: BucketRules, grouped: bool) -> Document:
-    """Returns the next topology document, with a new bucket that has these `rules` and a range of hash slots to itself.
-
-    The bucket gets an unused number. With `grouped`, it keeps all its keys in one slot. The bucket's slots hold no data yet,
-    so they get their owners at once.
-
-    Raises ChangeRefused if no range of slots is free, or while any slots move between nodes. It also does so if two owners of
-    a new slot have replaced lost nodes and are still copying their data.
-    """
+    """Adds a bucket with a free range of slots and an unused number. The slots hold no data, so they get their owners at once."""
     if document.table.routes:
         raise ChangeRefused("slots are moving to other members: wait for them", again=True)
     taken = {own_range(rules.number) for rules in document.buckets}
@@ -193,13 +176,10 @@ def _with_own_slots(document: Document, rules: BucketRules, grouped: bool) -> Do
 def change(
     document: Document, label: str, settings: Settings, is_empty: bool = False, waiting: Collection[str] = ()
 ) -> Document | None:
-    """Returns the next topology document, in which the bucket with the name or number `label` has these settings.
+    """Changes the rules of a bucket, or returns None if it has these settings. `waiting` is as for `create`.
 
-    Returns None if the bucket has the settings already. Raises ChangeRefused if the bucket is unknown, or the settings are
-    invalid or cannot be applied now. `waiting` is as for `create`.
-
-    Some changes, such as a different storage engine, need an empty bucket. They raise NeedsEmpty unless `is_empty` is set.
-    The caller sets `is_empty` after it has checked that the bucket has no keys.
+    Raises ChangeRefused if the change is invalid, or impossible now. Some changes, such as another engine, raise NeedsEmpty
+    unless the caller has found that the bucket `is_empty`.
     """
     rules = _existing(document, label)
     _check_datacenters(document, settings.n, waiting, rules.n)
@@ -234,14 +214,7 @@ def change(
 
 
 def _with_other_copies(document: Document, rules: BucketRules, changed: BucketRules) -> Document:
-    """Returns the next topology document, in which a bucket has another replication factor N.
-
-    `rules` are the bucket's current rules, and `changed` its new rules. If the cluster holds data, the bucket's slots keep
-    their owners for now, and later documents move the slots.
-
-    Raises ChangeRefused if the bucket has no N of its own, but shares the slots and the N of bucket 0. It also does so while
-    a change of the members or of N is under way.
-    """
+    """Gives a bucket the N of its `changed` rules. If the cluster holds data, later documents move the slots."""
     if copies_decided_by(rules.number) != rules.number:
         raise ChangeRefused(
             f"bucket {rules.label} has the N of bucket 0: change that one, or create another bucket with the N that you need"
@@ -263,8 +236,8 @@ def _with_other_copies(document: Document, rules: BucketRules, changed: BucketRu
 def _check_datacenters(document: Document, n: Copies | None, waiting: Collection[str], before: Copies | None) -> None:
     """Raises ChangeRefused if `n` names a data centre that has neither members nor `waiting` nodes.
 
-    Nodes that wait may never join. So with them, `n` must leave the members as many copies as the N from `before` does, or
-    one copy if the bucket is new.
+    Nodes that wait may never join. So `n` must then leave the members as many copies as they had `before`, or one if the bucket
+    is new.
     """
     if not isinstance(n, dict):
         return
@@ -282,19 +255,12 @@ def _check_datacenters(document: Document, n: Copies | None, waiting: Collection
 
 
 def copies_decided_by(number: int) -> int:
-    """Returns the number of the bucket whose replication factor N applies to the bucket `number`.
-
-    A bucket that has a range of hash slots to itself has its own N, so the result is `number`. All other buckets share the
-    slots and the N of bucket 0, so the result is 0.
-    """
+    """Returns the number of the bucket whose N applies to this bucket: its own if it has slots of its own, and otherwise 0."""
     return 0 if own_range(number) is None else number
 
 
 def drop(document: Document, label: str) -> Document:
-    """Returns the next topology document, without the bucket that has the name `label`. The bucket's data are given up (T5).
-
-    Raises ChangeRefused for an unknown bucket, and for the buckets 0 to 15, which always exist.
-    """
+    """Removes a named bucket, and gives up its data (T5). Raises ChangeRefused for an unknown or a numbered bucket."""
     rules = _existing(document, label)
     if rules.is_numbered:
         raise ChangeRefused(f"bucket {label} is always there; FLUSHDB empties it")
@@ -302,19 +268,12 @@ def drop(document: Document, label: str) -> Document:
 
 
 def flush_all(document: Document) -> Document:
-    """Returns the next topology document, in which every bucket is empty, as after FLUSHALL.
-
-    The document raises each bucket's *incarnation*, a counter that is part of the bucket's storage keys. So nodes no longer
-    find the data that were stored under the earlier incarnation.
-    """
+    """Empties every bucket, by giving it its next incarnation."""
     return with_rules(document, [next_incarnation(rules) for rules in document.all_buckets()])
 
 
 def level_of(rules: BucketRules, default: Level = QUORUM) -> Level:
-    """Returns the consistency level that a bucket with these rules uses for operations that ask for no level.
-
-    If the rules leave R or W unset, the level `default` supplies the missing value.
-    """
+    """Returns the level of operations that ask for none. `default` supplies an R or W that the rules leave unset."""
     return Level.of((rules.r or default.name).encode(), (rules.w or default.name).encode())
 
 
@@ -326,10 +285,7 @@ def _existing(document: Document, label: str) -> BucketRules:
 
 
 def with_settings(rules: BucketRules, settings: Settings) -> BucketRules:
-    """Returns a bucket's `rules`, updated with those fields of `settings` that are not None.
-
-    Raises ChangeRefused if the resulting rules are invalid.
-    """
+    """Returns the rules with these settings. Raises ChangeRefused if the result is invalid."""
     changes = {name: value for name, value in structs.asdict(settings).items() if value is not None}
     is_one_group = changes.pop("grouped", is_grouped(rules.number))
     changed = structs.replace(rules, **changes)

@@ -40,10 +40,7 @@ class Preview(NamedTuple):
 
 
 def requested_change(document: Document) -> RequestedChange:
-    """Returns which members are joining, leaving, being removed or changing their weight.
-
-    The result is empty if no change is under way, or the change was aborted.
-    """
+    """Returns the change of the members that is under way. It is empty if there is none, or if it was aborted."""
     change = RequestedChange([], [], [], {})
     before = dict(document.settled)
     for member in document.members if before else ():
@@ -59,7 +56,7 @@ def requested_change(document: Document) -> RequestedChange:
 
 
 def count_slots(document: Document) -> tuple[Counter[NodeId], Counter[NodeId]]:
-    """Returns two counters of hash slots by member: the slots that each member owns now, and those after all planned moves."""
+    """Returns how many slots each member owns now, and how many after all planned moves."""
     now = Counter[NodeId]()
     planned = Counter[NodeId]()
     for number, count in document.route_sizes.items():
@@ -70,11 +67,9 @@ def count_slots(document: Document) -> tuple[Counter[NodeId], Counter[NodeId]]:
 
 
 def preview(document: Document, added: int, leaving: Iterable[str], weights: Iterable[tuple[str, float]]) -> Preview:
-    """Returns which slots would move if `added` new members joined, the members in `leaving` left, and the `weights` were
-    set.
+    """Returns what would move if `added` members joined, those named in `leaving` left, and the `weights` were set.
 
-    Members are given by their names. The call changes nothing, and takes about a second. Raises ChangeRefused if the cluster
-    holds no data yet, or would refuse the change itself.
+    It takes about a second. Raises ChangeRefused if the cluster holds no data yet, or would refuse the change.
     """
     if not document.formed:
         raise ChangeRefused("the cluster holds no data yet, so no slot would have to move")
@@ -90,21 +85,12 @@ def preview(document: Document, added: int, leaving: Iterable[str], weights: Ite
 
 
 def preview_regrouping(document: Document) -> Preview:
-    """Returns which slots the command `ringwise regroup` would move, without changing anything.
-
-    That command reassigns slots, so that there are fewer distinct sets of owners. Raises ChangeRefused if the command would
-    be refused.
-    """
+    """Returns what `ringwise regroup` would move. Raises ChangeRefused if that command would be refused."""
     return _compare(document, document, regrouped_owners(document))
 
 
 def _compare(document: Document, changed: Document, after: Owners) -> Preview:
-    """Returns a `Preview` of a change of owners: which slots would move, and the balance and risk of data loss before and
-    after.
-
-    `document` is the current topology document. `after` has the owners of each slot after the change. `changed` is a document
-    with the members after the change, in which leaving members have the weight 0.
-    """
+    """Compares the present owners with those `after` a change. `changed` has the members after the change."""
     present, members = ([member for member in each.members if member.weight] for each in (document, changed))
     before = document.owners()
     names = {member.id: member.name for member in changed.members}
@@ -130,11 +116,7 @@ def _compare(document: Document, changed: Document, after: Owners) -> Preview:
 
 
 def _new_member(document: Document, number: int) -> Member:
-    """Returns an imaginary member, with which a join can be previewed. `number` tells several imaginary members apart.
-
-    The member is in the rack that has the fewest members. If all members of the document share one host, it is on that host
-    too. Otherwise it has a host of its own.
-    """
+    """Returns an imaginary member in the smallest rack. It has a host of its own, unless all members share one."""
     members = document.members
     racks = Counter((member.dc, member.rack) for member in members)
     dc, rack = min(racks, key=lambda each: (racks[each], each))

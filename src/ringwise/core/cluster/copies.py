@@ -16,12 +16,10 @@ UNNAMED = "default"
 
 
 def label_of(datacenter: str) -> str:
-    """Returns the name of a data centre for people: "default" for the unnamed data centre, and otherwise its name."""
     return datacenter or UNNAMED
 
 
 def datacenter_named(label: str) -> str:
-    """Returns the name that the topology document uses for a data centre: "" for "default", and otherwise the label itself."""
     return "" if label == UNNAMED else label
 
 
@@ -30,17 +28,12 @@ def copies_in(n: Copies, datacenter: str) -> int:
 
 
 def least_copies(n: Copies) -> int:
-    """Returns the fewest copies that the replication factor `n` gives a key in the whole cluster, if there are enough
-    members.
-
-    If `n` is a number, each data centre keeps `n` copies, so the result is `n`. If `n` maps data centres to numbers, the
-    result is the sum of these numbers.
-    """
+    """Returns the fewest copies that a key has in the whole cluster, if there are enough members."""
     return n if isinstance(n, int) else sum(n.values())
 
 
 def copies_text(n: Copies) -> str:
-    """Formats N, the number of copies, as `3`, or for named data centres as `eu=3,us=2`."""
+    """Formats N as `3` or `eu=3,us=2`."""
     return str(n) if isinstance(n, int) else ",".join(f"{label_of(name)}={count}" for name, count in n.items())
 
 

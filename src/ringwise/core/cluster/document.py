@@ -69,19 +69,15 @@ class Member(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def public_host(self) -> str:
-        """Returns the host at which clients should reach this member."""
         return self.client_host or self.host
 
     @property
     def address(self) -> tuple[str, int]:
-        """Returns the host and port at which other nodes reach this member."""
         return self.host, self.peer_port
 
 
 class BucketRules(msgspec.Struct, array_like=True, frozen=True):
-    """The rules of a bucket, which is a namespace of keys. All nodes need the same rules, so the topology document has them
-    (T2).
-    """
+    """The rules of a bucket. All nodes need the same ones, so the topology document has them (T2)."""
 
     number: int = 0
     name: str = ""
@@ -104,44 +100,32 @@ class BucketRules(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def evicts(self) -> bool:
-        """Returns whether the bucket has the engine `memory`, so that its owners may drop keys to stay within `max_mb` (S7)."""
+        """Returns whether the owners may drop keys to stay within `max_mb` (S7)."""
         return self.engine == MEMORY
 
     @property
     def flushes(self) -> int:
-        """Returns how often the bucket has been emptied."""
         return (self.incarnation & FLUSHES_MASK) - 1
 
     @property
     def is_numbered(self) -> bool:
-        """Returns whether clients know this bucket by one of the numbers 0 to 15, as in Redis's SELECT.
-
-        The field `number` cannot tell this. A bucket gets a new `number` when it is given hash slots of its own. Its `name`
-        then holds the number that clients know.
-        """
+        """Returns whether clients know the bucket by a number from 0 to 15. If it has got slots of its own, `name` has that."""
         return self.label.isdigit()
 
     @property
     def label(self) -> str:
-        """Returns the bucket's name, or its number as text if it has no name."""
         return self.name or str(self.number)
 
 
 class Route(NamedTuple):
-    """The current owners of a slot, the lists of owners that the slot will go through, and the phase of its next move (T4).
-
-    A *move* takes the slot from one list of owners to the next.
-    """
+    """The way of a slot through lists of owners (T4). A *move* takes the slot from one list to the next."""
 
     lists: tuple[PreferenceList, ...]  # the present one, and then those that follow one after another
     phase: int = PLANNED  # of the next move
 
     @property
     def present(self) -> Route:
-        """Returns the route without the moves that have not begun.
-
-        The result has the current list of owners, and also the next list if the slot is already moving to it.
-        """
+        """Returns the route without the moves that have not begun."""
         count = 1 if self.phase == PLANNED else 2
         return self if len(self.lists) == count else Route(self.lists[:count], self.phase)
 
@@ -163,10 +147,7 @@ class Table(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Changes:
-    """Maps each slot to the topology epoch in which the slot's owners last changed.
-
-    It is built from a run-length encoding: pairs of (number of adjacent slots, their epoch).
-    """
+    """The epoch in which each slot's owners last changed, stored as pairs of (number of adjacent slots, their epoch)."""
 
     def __init__(self, runs: Sequence[tuple[int, int]]) -> None:
         self._runs = runs
@@ -179,7 +160,6 @@ class Changes:
 
     @cached_property
     def _ends(self) -> list[int]:
-        """Returns, for each run of adjacent slots with the same epoch, the number of the first slot after that run."""
         return list(accumulate([count for count, _ in self._runs]))
 
 
@@ -220,14 +200,7 @@ class User(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
-    """The topology document: the cluster's members, the owners of each hash slot, and the rules of the buckets.
-
-    It is immutable, and each change makes a new document with the next *epoch*. Its *format* is a version number, which rises
-    when all members run a release that knows the newer format. A *bucket* is a namespace of keys. A slot's *route* is its
-    current preference list, followed by the lists that planned moves will give it.
-
-    `dict=True` makes room for the cached properties.
-    """
+    """One epoch of the topology. `dict=True` makes room for the cached properties."""
 
     format: int
     cluster: bytes
@@ -263,11 +236,7 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
 
     @staticmethod
     def decode(data: bytes) -> Document:
-        """Decodes a topology document, and checks that it is consistent.
-
-        Raises TopologyTooNew if its format is newer than this version knows, and TopologyDamaged if the bytes are no valid
-        document.
-        """
+        """Decodes and checks a document. Raises TopologyTooNew for an unknown format, and TopologyDamaged for invalid bytes."""
         try:
             document_format = _head_decoder.decode(data).format
             if document_format > FORMAT:
@@ -292,28 +261,17 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         return document
 
     def successor(self, **changes: Any) -> Document:
-        """Returns a copy of this document that has the next epoch, and the field values in `changes`.
-
-        A format older than FORMAT_BEFORE, the format of the previous release, is raised to FORMAT_BEFORE, unless `changes`
-        sets `format`.
-        """
+        """Returns a copy with the next epoch and these changes. Unless they set the format, it is at least FORMAT_BEFORE."""
         changes.setdefault("format", max(self.format, FORMAT_BEFORE))
         return msgspec.structs.replace(self, epoch=self.epoch + 1, **changes)
 
     @property
     def takes_writes(self) -> bool:
-        """Returns whether nodes may apply writes under this document.
-
-        The cluster must be *formed*, which means that its first members have agreed on the owners of the slots. The document
-        must also have at least the format of the previous release. Under an older format, a member may still run a release
-        that would misread what this release stores (T6).
-        """
+        """Returns whether nodes may apply writes. Under an older format, a member might misread what this release stores (T6)."""
         return self.formed and self.format >= FORMAT_BEFORE
 
     def allows(self, feature: Format) -> bool:
-        """Returns whether the document's format includes the feature. If so, all members know the feature, and may use it
-        (T6).
-        """
+        """Returns whether all members know the feature, so that it may be used (T6)."""
         return self.format >= feature
 
     @property
@@ -340,10 +298,7 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
 
     @cached_property
     def empty_joiners(self) -> set[NodeId]:
-        """Returns the ids of the members that are joining, and answer reads for no slot yet.
-
-        These members take no writes in place of owners that are down, so no acknowledged write depends on them (T4).
-        """
+        """Returns the joining members that answer reads for no slot yet. No acknowledged write depends on them (T4)."""
         before = dict(self.settled)
         joining = {each.id for each in self.members if before and each.weight and each.id not in before}
         for number in self.used_numbers if joining else ():
@@ -352,19 +307,12 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         return joining
 
     def may_be_fallback(self, member: Member) -> bool:
-        """Returns whether the member may take writes in place of an owner that is down (R2).
-
-        A member that is leaving may not, and neither may a joining member that serves no slot yet.
-        """
+        """Returns whether the member may take writes in place of an owner that is down (R2)."""
         return member.weight > 0 and member.id not in self.empty_joiners
 
     @property
     def waits_for_survivors(self) -> list[Member]:
-        """Returns the members that still have to send their records to the other owners of their slots (T7).
-
-        Some removals of members demand this exchange, such as the removal of a data centre. Afterwards, a write may be left
-        on too few of a slot's remaining owners.
-        """
+        """Returns the members that, after a removal, still have to send their records to the other owners of their slots (T7)."""
         waiting = set(self.survivors) - self.former_ids
         return [member for member in self.members if member.id in waiting]
 
@@ -379,7 +327,7 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         return len(self.voters) // 2 + 1
 
     def lists(self) -> list[PreferenceList]:
-        """Returns the distinct preference lists of the table, as tuples of node ids."""
+        """Returns the distinct preference lists of the table."""
         ids = [member.id for member in self.members]
         owners = tuple(map(ids.__getitem__, indexes(b"".join(self.table.lists))))
         ends = accumulate([len(raw) // 2 for raw in self.table.lists], initial=0)
@@ -387,10 +335,8 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
 
     @cached_property
     def routes(self) -> tuple[Route, ...]:
-        """Returns the routes to which `numbers` refers, each once.
-
-        First comes a route without moves for each preference list of `lists`. The routes with planned or running moves
-        follow.
+        """Returns the routes to which `numbers` refers: first one without moves for each of the
+        `lists`, then those with moves.
         """
         lists = self.lists()
         moving = [Route(tuple(map(lists.__getitem__, each.lists)), each.phase) for each in self.table.routes]
@@ -408,7 +354,6 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
 
     @cached_property
     def route_sizes(self) -> Counter[int]:
-        """Returns how many slots use each route, by the route's index in `routes`."""
         return Counter(self.numbers)
 
     def owners(self) -> list[PreferenceList]:
@@ -423,10 +368,7 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         return sum(count * (len(self.routes[number].lists) - 1) for number, count in self.route_sizes.items())
 
     def all_buckets(self) -> list[BucketRules]:
-        """Returns the rules of all buckets, sorted by number.
-
-        That includes the buckets 0 to 15 with default rules, which the document does not store.
-        """
+        """Returns the rules of all buckets by number, with those of the buckets 0 to 15 that the document does not store."""
         replicas = self.replicas
         names = {stored.name for stored in self.buckets}
         rules = {
@@ -436,14 +378,10 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         return [rules[number] for number in sorted(rules)]
 
     def rules(self, number: int) -> BucketRules | None:
-        """Returns the rules of the bucket with this number, or None if there is no such bucket."""
         return next((rules for rules in self.all_buckets() if rules.number == number), None)
 
     def bucket(self, number: int) -> BucketIncarnation:
-        """Returns a bucket's number and *incarnation*, a counter that FLUSHDB raises. The bucket must exist.
-
-        These two values form the prefix of the bucket's keys in the storage engine.
-        """
+        """Returns the number and the incarnation of a bucket, which must exist."""
         rules = self.rules(number)
         assert rules is not None
         return BucketIncarnation(number, rules.incarnation)
@@ -458,7 +396,6 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
 
 
 def names_of(members: Iterable[Member]) -> str:
-    """Returns the members' names, joined by commas, for a message."""
     return ", ".join(member.name for member in members)
 
 
@@ -474,15 +411,11 @@ def _route_numbers(raw: bytes) -> tuple[tuple[int, ...], set[int]]:
 
 
 def pack_numbers(numbers: Sequence[int]) -> bytes:
-    """Encodes the numbers as big-endian 16-bit unsigned integers."""
     return struct.pack(f">{len(numbers)}H", *numbers)
 
 
 def epoch_of(data: bytes) -> int:
-    """Returns the epoch of an encoded topology document, without decoding the document's other fields.
-
-    Raises TopologyDamaged if `data` is no topology document.
-    """
+    """Returns the epoch of an encoded document without decoding the rest. Raises TopologyDamaged for invalid bytes."""
     try:
         return _head_decoder.decode(data).epoch
     except MALFORMED as error:

@@ -59,10 +59,7 @@ class ChangeRefused(Exception):
 
 
 def first_document(cluster: bytes, member: Member, buckets: Sequence[BucketRules] = (BucketRules(),)) -> Document:
-    """Returns the first topology document of a new cluster, which has the id `cluster` and the single member `member` (T3).
-
-    The document has epoch 1. It allows no writes until `form` has been applied.
-    """
+    """Returns the document with epoch 1 of a new cluster (T3). It allows no writes until `form` has been applied."""
     buckets = sorted(buckets, key=lambda rules: rules.number)
     empty = Document(FORMAT, cluster, 0, False, [], [], buckets, Table([b""], bytes(2 * SLOTS), [(SLOTS, 0)]))
     member = _with_name(empty, member)
@@ -76,24 +73,13 @@ def join(
     waiting: Sequence[Member] = (),
     check_datacenter: Callable[[], None] = lambda: None,
 ) -> Document | None:
-    """Returns the next topology document, in which the node `member` is a member at its present address.
+    """Makes a node a member at its present address, and gives it a name if it has none.
 
-    Returns None if nothing changes. A node without a name gets one here. That name is unique, because Paxos decides on the
-    document.
+    A cluster that is not formed admits the `waiting` nodes, too, because it assigns all slots anew for each document.
+    `check_datacenter` raises ChangeRefused if an additional member's data centre does not count yet (applicants.py).
 
-    A cluster is *forming* until its first write. A forming cluster admits the `waiting` nodes in the same document, because
-    it has to assign all slots anew for each document.
-
-    `check_datacenter` is called for an additional member that nothing else keeps out. It raises ChangeRefused if the node's
-    data centre does not count yet, which the document alone cannot tell (applicants.py).
-
-    A node may have the name of a member, but another id. It then claims to replace that member, whose data directory is lost.
-    A forming cluster allows this if both have the same address, because the member's process cannot be running then.
-    Different addresses mean that two nodes have the same name by mistake. Any other cluster allows the replacement only after
-    `declare_lost`.
-
-    Raises ChangeRefused if a replacement is not allowed, or the cluster is full. It also refuses a node that is invalid, is a
-    former member, has the address of another member, or has changed its name or data centre.
+    A node with the name of a member but another id claims to replace that member. That needs `declare_lost` first. Before the
+    cluster is formed, the same address is enough, because the member's process cannot be running then.
     """
     member = _with_name(document, member)
     _check(member)
@@ -145,12 +131,8 @@ def join(
 
 
 def raise_format(document: Document) -> Document | None:
-    """Returns the next topology document with a newer *format*, the version number that says which features nodes may use
-    (T6).
-
-    Returns None if the document has the format of this release already. A format older than that of the previous release is
-    raised only to the previous release's format, because that much is allowed even while members are down. A later call then
-    raises it to the format of this release.
+    """Raises the format by one step (T6): first to that of the previous release, which is allowed even while members are down,
+    and then to that of this release.
     """
     if document.format < FORMAT_BEFORE:
         return document.successor()
@@ -162,20 +144,12 @@ def raise_format(document: Document) -> Document | None:
 
 
 def form(document: Document) -> Document | None:
-    """Returns the next topology document, which marks a new cluster as *formed*: ready to apply writes (T3).
-
-    Returns None if the document allows writes already. The slots keep their owners. If the document's format version is too
-    old for this release to write under, the format is raised, too (T6).
-    """
+    """Marks the cluster as formed (T3), and raises a format that is too old for writes (T6)."""
     return None if document.takes_writes else document.successor(formed=True)
 
 
 def flush(document: Document, number: int) -> Document:
-    """Returns the next topology document, in which the bucket with this number is empty, as after FLUSHDB (T5).
-
-    The document raises the bucket's *incarnation*, a counter that is part of the bucket's storage keys. So nodes no longer
-    find the data that were stored under the earlier incarnation. Raises ChangeRefused if the bucket was dropped.
-    """
+    """Empties a bucket by giving it its next incarnation (T5)."""
     rules = document.rules(number)
     if rules is None:
         raise ChangeRefused("this bucket was dropped meanwhile")
@@ -189,30 +163,21 @@ def next_incarnation(rules: BucketRules) -> BucketRules:
 
 
 def with_rules(document: Document, changed: Sequence[BucketRules]) -> Document:
-    """Returns the next topology document, with the bucket rules in `changed`. They replace any rules with the same bucket
-    number.
-    """
+    """Adds the rules of some buckets, in the place of any with the same numbers."""
     rules = {each.number: each for each in (*document.buckets, *changed)}
     return document.successor(buckets=[rules[number] for number in sorted(rules)])
 
 
 def bootstrapped(document: Document, node: NodeId) -> Document | None:
-    """Returns the next topology document, in which `node` is no longer *bootstrapping*, and so counts as an ordinary owner.
-
-    A node is bootstrapping while it copies the data of a lost member that it has replaced. Returns None if `node` is not
-    bootstrapping.
-    """
+    """Makes a node that has copied the data of a lost member an ordinary owner."""
     if node not in document.bootstrapping:
         return None
     return document.successor(bootstrapping=_without(document.bootstrapping, node))
 
 
 def check_no_bootstrap(document: Document, lost: Collection[NodeId]) -> None:
-    """Raises ChangeRefused if one of the `lost` members shares a slot with a node that has replaced a member and still lacks
-    data.
-
-    Replacing the lost member too would give the slot two owners without data. A majority of the slot's owners could then lack
-    an acknowledged write (T4).
+    """Raises ChangeRefused if a `lost` member shares a slot with a node that is bootstrapping. With two owners without data, a
+    majority could lack an acknowledged write (T4).
     """
     filling = set(document.bootstrapping).difference(lost)
     if filling:
@@ -227,14 +192,8 @@ def check_no_bootstrap(document: Document, lost: Collection[NodeId]) -> None:
 
 
 def _replace(document: Document, old: Member, member: Member) -> Document:
-    """Returns the next topology document, in which the empty node `member` replaces the lost member `old`.
-
-    The new member takes over the slots, the weight and the rack of `old`, and its vote on topology changes. The document
-    marks these slots as changed in its epoch. So the slots' owners refuse requests from nodes that still have an older
-    document (T5).
-
-    Raises ChangeRefused while any slots move, or while another owner of these slots is still copying its data after a
-    replacement.
+    """Gives an empty node the slots, weight, rack and vote of the lost member `old`. The slots count as changed, so their owners
+    refuse requests from nodes with an older document (T5).
     """
     check_no_bootstrap(document, [old.id])
     if document.table.routes:
@@ -261,12 +220,7 @@ def _replace(document: Document, old: Member, member: Member) -> Document:
 
 
 def _with_newcomers(document: Document, members: list[Member], waiting: Sequence[Member]) -> list[Member]:
-    """Returns `members`, followed by those of the `waiting` nodes that can join the cluster without a conflict.
-
-    A node is left out if it is invalid, is a former member, finds no room in the cluster, would be the first of its data
-    centre, or shares its id, name or address with a member. Such a node gets its answer later, when `join` handles the node's
-    own request.
-    """
+    """Adds those of the `waiting` nodes to `members` that can join without a conflict. The others are answered later."""
     for each in waiting:
         new = _with_name(msgspec.structs.replace(document, members=members), each)
         collides = any(old.id == new.id or old.name == new.name or old.address == new.address for old in members)
@@ -297,14 +251,8 @@ def _check_spelling(document: Document, datacenter: str) -> None:
 
 
 def _with_name(document: Document, member: Member) -> Member:
-    """Returns `member` unchanged if it has a name, and otherwise a copy with a name.
-
-    The name is the first of these that exists:
-
-    * the name of the document's member with the same id;
-    * the name of the document's member with the same address;
-    * the name of a member of the same data centre that was declared lost, preferably one with the same host and rack;
-    * the first unused name of n1, n2, n3 …
+    """Gives a nameless node the name of the member with its id or its address, or of a lost member of its data centre, or else
+    the first unused one of n1, n2, n3 …
     """
     if member.name:
         return member
@@ -321,9 +269,7 @@ def _with_name(document: Document, member: Member) -> Member:
 
 
 def _with_labels(member: Member, old: Member) -> Member:
-    """Returns `member` with the weight and rack of `old`, whose place it takes. The slots were assigned for that weight and
-    rack.
-    """
+    """Returns `member` with the weight and rack of `old`, for which the slots were assigned."""
     return msgspec.structs.replace(member, weight=old.weight, rack=old.rack)
 
 
@@ -341,21 +287,13 @@ def _check(member: Member) -> None:
 
 
 def change_members(document: Document, members: list[Member], **changes: Any) -> Document:
-    """Returns the next topology document of a cluster that holds data, with `members` as its members.
-
-    `changes` sets further fields of the document. The document remembers the earlier members and weights, so that `abort` can
-    return to them. The slots keep their owners until slot_moves.py plans their moves.
-    """
+    """Changes the members of a cluster that holds data, and remembers the earlier ones for `abort`. No slot moves yet."""
     settled = document.settled or [(member.id, member.weight) for member in document.members]
     return document.successor(members=members, settled=settled, unplanned=True, **changes)
 
 
 def with_planned_table(document: Document, members: list[Member]) -> Document:
-    """Returns the next topology document, with these members and a new assignment of all slots to them.
-
-    The *voters*, the members that decide on topology changes, are chosen anew too. No data are moved, so use it only for a
-    cluster that has not taken writes yet.
-    """
+    """Assigns all slots and votes to these members anew. No data move, so it is only for a cluster without writes."""
     owners = plan_owners(document, members, None)
     pairs = zip(owners, document.owners(), document.changed(), strict=True)
     changed = [since if new == old else document.epoch + 1 for new, old, since in pairs]
@@ -369,11 +307,9 @@ def plan_owners(
     present: Sequence[PreferenceList] | None,
     planner: Callable[[Sequence[Member], Copies, Sequence[PreferenceList] | None, int], list[PreferenceList]] = plan,
 ) -> list[PreferenceList]:
-    """Returns the preference list that each slot should have if the cluster consists of `members`.
+    """Returns the preference list that each slot should have, including the slots that buckets have to themselves.
 
-    The result also covers the additional slots that some buckets have to themselves. `present` has each slot's current
-    owners, which stay as far as possible, so that few slots move. `present` is None if the cluster holds no data. `planner`
-    computes the lists for one range of slots.
+    The `present` owners stay as far as possible. They are None if the cluster holds no data.
     """
     owners = planner(members, document.replicas, present and present[:SLOTS], SLOTS)
     copies = {own_range(rules.number): rules.n for rules in document.buckets}
@@ -384,10 +320,7 @@ def plan_owners(
 
 
 def make_table(members: Sequence[Member], owners: Sequence[PreferenceList], changed: Sequence[int]) -> Table:
-    """Returns the encoded table of slot owners for a topology document in which no slot moves.
-
-    For each slot, `owners` has its preference list, and `changed` has the epoch in which that list last changed.
-    """
+    """Returns a table in which no slot moves, from each slot's owners and the epoch of their last change."""
     number = {nodes: index for index, nodes in enumerate(dict.fromkeys(owners))}
     return make_table_of_routes(
         members, [Route((nodes,)) for nodes in number], list(map(number.__getitem__, owners)), changed
@@ -397,12 +330,7 @@ def make_table(members: Sequence[Member], owners: Sequence[PreferenceList], chan
 def make_table_of_routes(
     members: Sequence[Member], routes: Sequence[Route], numbers: Sequence[int], changed: Sequence[int]
 ) -> Table:
-    """Returns the encoded table of slot owners for a topology document in which slots may move.
-
-    A *route* is a slot's current preference list, followed by the lists that planned moves will give the slot. For each slot,
-    `numbers` has the index of its route in `routes`, and `changed` has the epoch in which its owners last changed. The table
-    leaves out the routes that no slot uses.
-    """
+    """Returns a table from each slot's index into `routes` and the epoch of its last change. Unused routes are left out."""
     used = list(dict.fromkeys(routes[number] for number in sorted(set(numbers))))
     lists = list(dict.fromkeys(nodes for route in used for nodes in route.lists))
     index_of = {nodes: index for index, nodes in enumerate(lists)}

@@ -21,11 +21,7 @@ from ringwise.core.turn_clock import TurnClock
 
 
 class Forming:
-    """Holds back this node's operations, in order, until the cluster is formed and the node knows that it may serve.
-
-    A new cluster is *formed* when its members have agreed on the owners of the slots. The first write makes the node propose
-    this agreement.
-    """
+    """Holds back this node's operations, in order, until the cluster is formed and the node knows that it may serve."""
 
     def __init__(self, paxos: Paxos, topology: Topology, config: NodeConfig, now: TurnClock) -> None:
         self._topology = topology
@@ -40,28 +36,20 @@ class Forming:
         self.resume()
 
     def set_dialing(self, is_dialing: bool) -> None:
-        """Records whether this node has yet to make a first attempt to connect to some member. Operations wait while that is
-        so.
-        """
+        """Records whether this node has yet to try its link to some member."""
         self._is_dialing = is_dialing
         self.resume()
 
     def observe_epoch(self, epoch: int) -> None:
-        """Holds this node's operations back if `epoch`, the topology version that another member reports, is far ahead of
-        this node's.
-
-        The epoch jumps so far only when an operator has forced a topology change without a vote. That change may have removed
-        this node (T8). So the operations wait until this node has received the new topology.
+        """Holds operations back if a member's epoch is far ahead. An operator has then forced a change without a vote, which may
+        have removed this node (T8).
         """
         if self._topology.epoch and epoch >= self._topology.epoch + IMPOSED_EPOCHS // 2:
             self._imposed_epoch = epoch
             self.resume()
 
     def wait(self, operation: Callable[[], None], sink: Sink, index: int) -> None:
-        """Queues an operation until the node may serve, and proposes to form the cluster if that is needed.
-
-        If the queue is full or the proposal fails, it calls `sink.failed(index, error)` instead of the operation.
-        """
+        """Queues an operation, and proposes to form the cluster if needed. `sink` is told if the queue is full, or that fails."""
         if len(self.waiting) >= self._config.forming_queue_max:
             sink.failed(index, Overloaded("forming", self._config.forming_queue_max))
             return
@@ -73,11 +61,7 @@ class Forming:
             self._paxos.propose(self._form, self._decided, now_ms, now_ms + self._config.request_timeout_ms)
 
     def resume(self) -> None:
-        """Recomputes whether new reads and writes must wait. If reads need not wait, it runs all queued operations in their
-        order.
-
-        It runs them at once, so no newer operation overtakes them. A write that still has to wait queues itself again.
-        """
+        """Decides anew whether reads and writes must wait. If not, it runs the queued ones at once, so that none is overtaken."""
         is_unformed = bool(self._topology.epoch) and not self._takes_writes
         self.holds_reads = self.is_unsure or (is_unformed and self._is_proposing)
         self.holds_writes = self.is_unsure or is_unformed
@@ -89,7 +73,6 @@ class Forming:
             operation()  # A write waits again if the document is not formed.
 
     def fail_waiting(self, error: NotReady) -> None:
-        """Fails all queued operations with this error."""
         waiting = self.waiting
         self.waiting = []
         self.resume()
@@ -98,12 +81,7 @@ class Forming:
 
     @property
     def is_unsure(self) -> bool:
-        """Returns whether this node cannot tell yet that it is a rightful member of its cluster.
-
-        That is so until the node has tried to connect to all members, which would notice if it ran on a copy of a data
-        directory. It is also so while the node waits for a forced topology change, which may have removed it. Reads, writes
-        and topology changes have to wait meanwhile.
-        """
+        """Returns whether this node cannot tell yet that it is a rightful member: it still dials, or awaits a forced change."""
         epoch = self._topology.epoch
         return bool(epoch) and (self._is_dialing or epoch + IMPOSED_EPOCHS // 2 <= self._imposed_epoch)
 

@@ -34,11 +34,7 @@ class _Vote(NamedTuple):
 
 
 class Joining:
-    """Decides which nodes an empty node asks for admission to a cluster, and whether the empty node founds a new cluster.
-
-    An *empty* node belongs to no cluster yet. Its *seeds* are the addresses in its option `--join`. If all seeds are empty
-    too, each node's Join request is also a *vote* that the seed with the least node id should found the cluster.
-    """
+    """Decides whom an empty node asks for admission, and whether it founds a new cluster."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
@@ -50,11 +46,7 @@ class Joining:
         self._votes: dict[tuple[str, int], _Vote] = {}  # by address, so that a node that is emptied again counts once
 
     def observe(self, seeds: Sequence[NodeId], callers: Sequence[NodeId], now_ms: float) -> None:
-        """Records which nodes this node can reach at present, and drops the votes that have expired.
-
-        `seeds` has the id of the node that answers at each seed address. `callers` has the id of the node that answers at the
-        address of each cluster member that has connected to this node. An id of b"" means that nobody answers.
-        """
+        """Records which node answers at each seed and at each caller, with b"" for none. Drops the votes that have expired."""
         self._seeds = seeds
         self._callers = callers
         if self._began_ms is None:
@@ -62,23 +54,14 @@ class Joining:
         self._votes = {address: vote for address, vote in self._votes.items() if now_ms - vote.at_ms < VOTE_MS}
 
     def trusts(self, sender: NodeId) -> bool:
-        """Returns whether this node may accept its first topology document, and so its membership in a cluster, from
-        `sender`.
-
-        A node without seeds trusts any sender. Other nodes trust only their seeds, and cluster members that have connected to
-        them.
-        """
+        """Returns whether this node may take its first topology document from `sender`."""
         return not self._seeds or sender in self._seeds or sender in self._callers
 
     def requests(self, member: Member, nodes: int, now_ms: float) -> list[tuple[NodeId, Join]]:
-        """Returns the Join requests that this node should send now, as pairs of (receiver, request). `member` describes this
-        node.
+        """Returns the requests to send now, with their receivers. `nodes` is the number of processes that the vote counts for.
 
-        One request goes to a seed, which changes every few seconds. If this node is a seed itself, it also tries the cluster
-        members that have connected to it. Once all seeds answer, a second request goes to the seed with the least id, as a
-        vote. The member that has last refused this node is always asked, so that it knows that this node still waits (T7).
-
-        `nodes` is the number of processes on this host (`--processes`) for which the vote counts.
+        One goes to a seed, which changes every few seconds, and one to the founder, as a vote. The member that has last refused
+        this node is always asked, so that it knows that this node still waits (T7).
         """
         if self._began_ms is None or now_ms < self._ask_ms:
             return []
@@ -105,14 +88,10 @@ class Joining:
             self._votes[request.member.host, request.member.peer_port] = _Vote(request, now_ms)
 
     def founders(self, expected: int, nodes: int, now_ms: float) -> list[Member] | None:
-        """Returns the nodes that have voted for this node, seeds first, if this node should found the cluster now. Else
-        returns None.
+        """Returns the nodes that have voted for this one, seeds first, if it should found the cluster now. Otherwise returns
+        None.
 
-        This node should found the cluster if all of these hold:
-
-        * It is the seed with the least id, and all other seeds have voted for it.
-        * It has waited for LISTEN_MS, and no member of an existing cluster has connected to it.
-        * Its own `nodes` processes and the processes of its voters are at least `expected` in total.
+        Its own `nodes` processes and those of its voters have to be at least `expected`.
         """
         view = self._view()
         if view[:1] != [self._me] or self._callers or self._began_ms is None or now_ms - self._began_ms < LISTEN_MS:
@@ -123,5 +102,5 @@ class Joining:
         return sorted((vote.member for vote in votes.values()), key=lambda member: member.id not in view)
 
     def _view(self) -> list[NodeId]:
-        """Returns the sorted ids of the nodes at all seed addresses, or an empty list while any seed does not answer."""
+        """Returns the view, sorted, or an empty list while any seed does not answer."""
         return sorted(set(self._seeds)) if all(self._seeds) else []

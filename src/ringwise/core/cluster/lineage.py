@@ -33,12 +33,7 @@ NO_DISK_MARK = DiskMark(b"", 0)
 
 
 class Lineage(msgspec.Struct, array_like=True, frozen=True):
-    """The history of a member's data directory, by which peers can tell that directory from an outdated copy.
-
-    The history consists of *disk marks*: values of a counter that the member saves every few seconds and then tells its
-    peers. A *run* is an unbroken series of disk marks with one random id. A restart always begins a new run. A lineage also
-    stores the last disk mark that each other member has told.
-    """
+    """The history of a data directory. A *run* is an unbroken series of disk marks with one random id. A restart begins one."""
 
     runs: tuple[DiskMark, ...] = ()  # It has the last disk mark of each run, with the oldest first.
     forgotten: int = 0  # The runs up to this counter were dropped.
@@ -49,27 +44,17 @@ class Lineage(msgspec.Struct, array_like=True, frozen=True):
         return self.runs[-1] if self.runs else NO_DISK_MARK
 
     def contains(self, disk_mark: DiskMark) -> bool:
-        """Returns whether the disk mark is part of this directory's history.
-
-        The lineage forgets its oldest runs. A disk mark that is older than all remembered runs cannot be checked, and gives
-        True.
-        """
+        """Returns whether the disk mark is part of this history. One that is older than all remembered runs passes."""
         return disk_mark.counter <= self.forgotten or any(
             last.run == disk_mark.run and disk_mark.counter <= last.counter for last in self.runs
         )
 
     def accepts(self, member: NodeId, lineage: Lineage) -> bool:
-        """Returns whether a peer's `lineage` contains the last disk mark that this node has heard from `member`.
-
-        The peer claims to be `member`. False means that the peer runs on an outdated copy of that member's directory.
-        """
+        """Returns whether a peer's `lineage` contains the last disk mark that this node has heard from `member`."""
         return lineage.contains(self.known.get(member, NO_DISK_MARK))
 
     def with_disk_mark(self, run: bytes) -> Self:
-        """Returns the lineage with the next disk mark added to the run with the id `run`, which may be a new run.
-
-        Only the last RUNS_MAX runs are kept.
-        """
+        """Returns the lineage with the next disk mark, which belongs to the last run or begins a new one."""
         earlier = self.runs[:-1] if self.last.run == run else self.runs
         runs = (*earlier, DiskMark(run, self.last.counter + 1))
         if len(runs) > RUNS_MAX:
@@ -124,29 +109,14 @@ class Overtaken(Undecided):
 
 
 def may_begin_run(me: NodeId, answered: Collection[NodeId], datacenter_of: Mapping[NodeId, str]) -> bool:
-    """Returns whether enough peers have `answered` for the member `me` to begin a new run of disk marks.
-
-    A *disk mark* is a counter value that a member saves and tells its peers, so that they can recognize outdated copies of
-    its data directory. A *run* is an unbroken series of disk marks.
-
-    `me` and the answering peers must be a majority of all members, or of the members in the data centre of `me`. That
-    majority must include at least one peer.
-    """
+    """Returns whether `me` and the peers that have `answered`, at least one, are a majority of all or of its data centre."""
     local = {member for member, datacenter in datacenter_of.items() if datacenter == datacenter_of[me]}
     counts = ((len(group & set(answered)), len(group)) for group in (set(datacenter_of), local))
     return any(answers and 2 * (answers + 1) > size for answers, size in counts)
 
 
 def compare(me: NodeId, mine: Lineage, peer: NodeId, theirs: Lineage) -> tuple[type[Copy], NodeId] | None:
-    """Checks whether the node `me` or the node `peer` runs on a copy of a data directory, from their histories `mine` and
-    `theirs`.
-
-    Each member regularly saves a counter value, a *disk mark*, and tells it to its peers. A history is outdated if it lacks
-    the last disk mark that the other node has heard from that member.
-
-    Returns None if neither history is outdated. Returns (`Outdated`, the node with that history) if one is. Returns
-    (`Forked`, `peer`) if both are, because the nodes then belong to two copies of one cluster.
-    """
+    """Returns why two nodes with these lineages must refuse their link, and whose directory is the reason, or else None."""
     accepts = mine.accepts(peer, theirs)
     is_accepted = theirs.accepts(me, mine)
     if not accepts:

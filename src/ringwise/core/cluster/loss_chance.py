@@ -10,10 +10,7 @@ from ringwise.core.cluster.document import NodeId
 
 
 def loss_chance(owners: Iterable[tuple[NodeId, ...]], nodes: int) -> float:
-    """Returns the probability that three random nodes, in a cluster of `nodes`, hold all copies of at least one slot.
-
-    `owners` are the preference lists of the slots. With three nodes or fewer, the result is 1.
-    """
+    """Returns that chance for a cluster of `nodes`, whose slots have the preference lists `owners`."""
     if nodes <= 3:
         return 1.0
     sets = {frozenset(each) for each in set(owners)}

@@ -21,10 +21,8 @@ class Loss(NamedTuple):
 
 
 def losses(document: Document, lost: Collection[NodeId]) -> list[Loss]:
-    """Counts the slots that would have no copy, or no majority of their copies, if the `lost` members were gone.
-
-    The first entry covers the slots that bucket 0 shares with most other buckets. Each bucket with a range of slots to itself
-    has a further entry. Removed members count as lost too, and so do replacement nodes that are still copying their data.
+    """Counts the slots that would have no copy, or no majority, without the `lost` members: first the shared slots, then those of
+    each bucket with its own. Removed and bootstrapping members count as lost, too.
     """
     empty = document.former_ids.union(lost, document.bootstrapping)
     datacenter_of = {member.id: member.dc for member in document.members}
@@ -53,15 +51,12 @@ def losses(document: Document, lost: Collection[NodeId]) -> list[Loss]:
 
 
 def has_only_copy(document: Document, members: Collection[NodeId]) -> bool:
-    """Returns whether some slot would have no complete copy left if these members were gone."""
     return any(loss.without_copy for loss in losses(document, members))
 
 
 def needs_recovery(document: Document, lost: Collection[NodeId]) -> bool:
-    """Returns whether so many members are `lost` that empty nodes cannot replace them one by one.
-
-    That is so if no majority is left of the *voters*, the members that decide on topology changes. It is also so if a slot
-    has lost so many owners that a replacement would find too few owners from which to copy the slot.
+    """Returns whether so many members are `lost` that empty nodes cannot replace them one by one: no majority of the voters is
+    left, or some slot has too few owners to copy it from.
     """
     gone = set(lost)
     if len(set(document.voters) - gone) < document.majority():
@@ -74,11 +69,9 @@ def needs_recovery(document: Document, lost: Collection[NodeId]) -> bool:
 
 
 def can_replace(document: Document, lost: Collection[NodeId]) -> bool:
-    """Returns whether empty nodes could replace the `lost` members, and then copy their data from the other owners.
+    """Returns whether empty nodes could replace the `lost` members.
 
-    They cannot if too many members are lost (`needs_recovery`). Nor can they if the move of a slot to a new owner is stuck,
-    because a replacement waits until no slot moves. In its last phase, a move needs confirmations from enough of the slot's
-    earlier owners. Removed and lost owners never confirm.
+    A replacement waits until no slot moves, and a move is stuck in its last phase if too many of the earlier owners are gone.
     """
     silent = document.former_ids.union(lost)
     datacenter_of = {member.id: member.dc for member in document.members}
@@ -91,10 +84,7 @@ def can_replace(document: Document, lost: Collection[NodeId]) -> bool:
 
 
 def _is_stuck(owners: Sequence[NodeId], gone: Set[NodeId], datacenter_of: Mapping[NodeId, str]) -> bool:
-    """Returns whether so many of a slot's `owners` are in `gone` that the remaining owners are no majority.
-
-    It checks all owners together, and the owners in each data centre. It takes at least two gone owners to fail a check.
-    """
+    """Returns whether at least two owners are `gone`, and the others are no majority of all owners or of some data centre."""
     if len(gone & {*owners}) < 2:
         return False
     datacenters = {datacenter_of[owner] for owner in owners}

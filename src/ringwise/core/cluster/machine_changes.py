@@ -23,10 +23,7 @@ MachineChange = Callable[[Document, str, IsUp], Change]
 
 
 def members_on(document: Document, name: str) -> list[Member]:
-    """Returns the cluster members that run on the machine with this name. Raises ChangeRefused if there is no such machine.
-
-    The result includes a removed member until all slots have moved to their new owners.
-    """
+    """Returns the members on a machine, with removed ones whose slots still move. Raises ChangeRefused for an unknown name."""
     names = machine_names(document.members)
     if name not in names.values():
         raise ChangeRefused(f"there is no machine {name}; the machines are {', '.join(sorted(names.values()))}")
@@ -34,13 +31,7 @@ def members_on(document: Document, name: str) -> list[Member]:
 
 
 def replace_machine(document: Document, name: str, is_up: IsUp) -> Change:
-    """Returns a topology change that declares the data of all members on the named machine lost, so that empty nodes can
-    replace them.
-
-    The change is a function from one topology document to the next, which the caller proposes. Raises ChangeRefused if the
-    machine is unknown or was removed, or if one of its members is up. If members are up because the machine is being replaced
-    already, it returns a change that does nothing.
-    """
+    """Declares the data of a stopped machine lost, so that empty nodes can replace its members."""
     members = _still_members(document, members_on(document, name))
     if not members:
         raise ChangeRefused(f"machine {name} was removed, so it has no places to take: add new nodes with --join")
@@ -60,11 +51,7 @@ def replace_machine(document: Document, name: str, is_up: IsUp) -> Change:
 
 
 def remove_machine(document: Document, name: str, is_up: IsUp) -> Change:
-    """Returns a topology change that removes all members on the named machine, which is down for good.
-
-    The change is a function from one topology document to the next, which the caller proposes. The remaining members then
-    copy the machine's slots from one another. Raises ChangeRefused if the machine is unknown, or one of its members is up.
-    """
+    """Removes the members of a machine that is down for good. The others then copy its slots from one another."""
     members = _still_members(document, members_on(document, name))
     if up := [each for each in members if is_up(each.id)]:
         raise ChangeRefused(f"machine {name} runs {names_of(up)}: it hands its data over if it leaves, so use 'leave'")
@@ -78,12 +65,7 @@ def remove_machine(document: Document, name: str, is_up: IsUp) -> Change:
 
 
 def drain_machine(document: Document, name: str, is_up: IsUp) -> Change:
-    """Returns a topology change that makes all members on the named machine hand their data over and leave the cluster.
-
-    The change is a function from one topology document to the next, which the caller proposes. The members leave together, so
-    none of them receives slots from another. Raises ChangeRefused if the machine is unknown, or if a member that is not
-    leaving yet is down.
-    """
+    """Makes the members of a running machine hand their data over and leave. They go together, so none gets another's slots."""
     members = _still_members(document, members_on(document, name))
     if down := [each for each in members if each.weight and not is_up(each.id)]:
         raise ChangeRefused(f"a member that is down cannot hand its data over: start {names_of(down)}, or use 'remove'")
@@ -113,11 +95,7 @@ def _check_survivors(document: Document, name: str, members: Sequence[Member]) -
 
 
 def _check_machines_left(document: Document, leaving: Sequence[Member]) -> None:
-    """Raises ChangeRefused if the departure of the `leaving` members would force two copies of a key onto one machine.
-
-    The failure of that machine would then take both copies. It raises nothing if the members' data centre has fewer machines
-    than copies already, or if no machine would be left there.
-    """
+    """Raises ChangeRefused if two copies of a key would have to share a machine only because these members leave."""
     datacenter = leaving[0].dc
     machines = {machine_of(each) for each in document.members if each.weight and each.dc == datacenter}
     left = len(machines - set(map(machine_of, leaving)))

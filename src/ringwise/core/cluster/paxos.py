@@ -70,9 +70,7 @@ Done = Callable[["Document | ProposalFailed"], None]
 
 
 class ProposalFailed(Exception):
-    """A change of the topology was not decided. If `unknown` is set, voters have received it, so it may still be decided
-    later.
-    """
+    """A change was not decided. If `unknown` is set, voters have received it, so it may still be decided later."""
 
     def __init__(
         self, reason: str, *, unknown: bool = False, refused: bool = False, again: bool = True, answered: int = 0
@@ -138,14 +136,7 @@ class Pace:
 
 
 class Paxos:
-    """One node's Paxos proposer, acceptor and learner, by which the cluster decides on its next topology document.
-
-    The document lists the members and the owners of each slot. Its *epoch* rises with each decision. Its *format* is a
-    version number, which says what features nodes may use. The *voters* are the members that act as acceptors. A *change* is
-    a function from the current document to the next, and a *proposal* is a change that waits for a decision.
-
-    This class sends messages by adding them to `outbox`, and gets the time as an argument.
-    """
+    """One node's proposer, acceptor and learner. A *proposal* is a change that waits for a decision."""
 
     def __init__(
         self,
@@ -155,11 +146,7 @@ class Paxos:
         saved: bytes | None,
         is_up: Callable[[NodeId], bool] = lambda _: False,
     ) -> None:
-        """Sets up the node `me`, and restores its topology document and its Paxos promises from `saved`.
-
-        `saved` is the last result of `state` before a restart, or None for a new node. Raises PaxosStateDamaged,
-        TopologyDamaged or TopologyTooNew if `saved` cannot be read.
-        """
+        """Resumes from `saved`, the last result of `state`, if any. Raises the errors of `saved_document`."""
         self.me = me
         self.topology = topology
         self.dirty = False
@@ -188,11 +175,7 @@ class Paxos:
             self._restore(saved)
 
     def state(self) -> bytes:
-        """Returns the bytes that this node must keep on its disk to resume after a restart.
-
-        They hold a checksum, the current document, the proposer's ballot counter, and what the acceptor has promised and
-        accepted.
-        """
+        """Returns the bytes that this node must keep on its disk to resume after a restart."""
         saved = _Saved(FORMAT, self._document, self._round, self._promised, self._accepted, self._accepted_document)
         body = _encoder.encode(saved)
         return xxh3_64_digest(body) + body
@@ -210,11 +193,8 @@ class Paxos:
         return sum(node == self.me or self._is_up(node) for node in document.voters) if document is not None else 0
 
     def create_cluster(self, member: Member, cluster: bytes, replicas: int = 3, others: Sequence[Member] = ()) -> None:
-        """Founds a cluster with the id `cluster`, by installing the cluster's first topology document. `member` describes
-        this node.
-
-        `replicas` is the replication factor N. `others` are nodes that wait to join. Up to two of them in this node's data
-        centre are members from the start, so that the cluster can go on if this node is lost. The remaining nodes join later.
+        """Founds a cluster with N = `replicas`. Up to two of the `others` that wait to join are members from the start, so that
+        the cluster can go on if this node is lost.
         """
         assert self.topology.document is None and member.id == self.me
         document = first_document(cluster, member, [BucketRules(n=replicas)])
@@ -224,11 +204,7 @@ class Paxos:
         self._install(document)
 
     def propose(self, change: Change, done: Done, now_ms: float, deadline_ms: float | None = None) -> None:
-        """Queues a change of the topology document for a vote.
-
-        Calls `done` once. On success, `done` gets a document that contains the change. It gets ProposalFailed if the queue is
-        full, the change is refused, or no decision comes by the deadline.
-        """
+        """Queues a change for a vote. Calls `done` once, with a document that contains the change, or with ProposalFailed."""
         if len(self._proposals) >= PROPOSALS_MAX:
             done(ProposalFailed(f"{PROPOSALS_MAX} topology changes are waiting already"))
             return
@@ -237,14 +213,10 @@ class Paxos:
         self._start_proposal(now_ms)
 
     def impose(self, change: Change, now_ms: float) -> Document:
-        """Applies a change without a vote, for the case that most voters are lost for good (T7, T8). Returns the resulting
-        document.
+        """Applies a change without a vote, because most voters are lost for good (T7, T8). Returns the new document.
 
-        The new document's epoch jumps far ahead. So lost voters that come back adopt this document, whatever they have
-        decided among themselves.
-
-        Raises ChangeRefused if a member that is up has not confirmed the current epoch, or if a member could not read the new
-        format.
+        Its epoch jumps far ahead, so lost voters that come back adopt it, whatever they have decided among themselves. Raises
+        ChangeRefused if a member that is up has not confirmed the present epoch, or if a member could not read the new format.
         """
         document = self.topology.document
         assert document is not None
@@ -260,10 +232,8 @@ class Paxos:
         return changed or document
 
     def handle_timer(self, now_ms: float) -> float:
-        """Fails the proposals whose deadline has passed, repeats unanswered messages, and makes the proposals that are due.
-
-        It proposes a newer format if possible, and an accepted document whose proposer has fallen silent. Returns the time at
-        which to call it again. The caller also has to call it whenever the signal `self.changed` fires.
+        """Ends late proposals, repeats messages, and proposes what is due. Returns when to call it
+        again, unless `changed` fires.
         """
         self._count_own_votes(now_ms)
         self._expire(now_ms)
@@ -284,11 +254,7 @@ class Paxos:
         return min([self._finish_ms or inf, *deadlines_ms, *(pace.at_ms for pace in paces)])
 
     def observe_epoch(self, peer: NodeId, epoch: int, now_ms: float) -> None:
-        """Records that `peer` has the document of this epoch, and helps whichever node is behind to catch up.
-
-        If the peer is behind, this node sends it the current document. If this node is behind, it reports its own epoch, so
-        that the peer sends the newer document.
-        """
+        """Records that `peer` has the document of this epoch, and helps whichever of the two nodes is behind to catch up."""
         self.changed.notify()
         is_member = peer in self.topology.members
         if is_member:
@@ -353,7 +319,6 @@ class Paxos:
         return Accepted(epoch, ballot)
 
     def _permits(self, ballot: Ballot) -> bool:
-        """Returns whether this voter may vote for the ballot, because it has promised no higher ballot."""
         return self._promised is None or ballot >= self._promised
 
     @property
@@ -362,10 +327,8 @@ class Paxos:
         return self._accepted is not None
 
     def _finish_abandoned(self, now_ms: float) -> None:
-        """Proposes the document that this voter has accepted once more, if no decision has arrived for a long time.
-
-        A majority may have accepted that document while only its first proposer knew this. If that proposer has died or left
-        the cluster, nobody else would announce the decision (T4).
+        """Proposes the document that this voter has accepted again, if no decision has come for long. A majority may have
+        accepted it while only its proposer knew that, and that node may have died (T4).
         """
         document = self.topology.document
         if self._accepted is None or self._proposals or document is None:
@@ -379,10 +342,8 @@ class Paxos:
     # -- proposer
 
     def _start_proposal(self, now_ms: float) -> None:
-        """Starts a ballot for the first queued proposal that would change the current document, unless a ballot is under way.
-
-        Earlier proposals in the queue change nothing or are refused. They are removed, and their `done` callbacks are called
-        at once.
+        """Starts a ballot for the first proposal that changes the document, and ends those before it.
+        One ballot runs at a time.
         """
         while self._proposals and self._attempt is None:
             proposal = self._proposals[0]
@@ -414,10 +375,7 @@ class Paxos:
             proposal.done(result)
 
     def _raise_format(self, now_ms: float) -> None:
-        """Proposes a newer format for the topology document, if all members can read that format (T6).
-
-        Only the first member in the document that is up does so, and only while a majority of the voters is up.
-        """
+        """Proposes a newer format if all members can read it (T6). Only the first member that is up does so."""
         document = self.topology.document
         if document is None or self._proposals or (changed := raise_format(document)) is None:
             return
@@ -433,11 +391,7 @@ class Paxos:
         self._ask_voters()
 
     def _ask_voters(self) -> None:
-        """Sends the current ballot's message to each voter that has not answered it yet.
-
-        The message is Prepare until a majority has promised, and then Accept. If this node is a voter, it votes directly. Its
-        own vote counts only after the node has saved `state` to disk.
-        """
+        """Sends Prepare, or Accept once a majority has promised, to each voter that has not answered it yet."""
         attempt = self._attempt
         document = self.topology.document
         assert attempt is not None and attempt.ballot is not None and document is not None
@@ -480,11 +434,7 @@ class Paxos:
                     self._decided(Document.decode(attempt.value), now_ms)
 
     def _choose_value(self, attempt: _Attempt) -> None:
-        """Sets `attempt.value`, the document to send in Accept, after a majority of the voters has promised.
-
-        If their promises report accepted documents, it takes the document with the highest ballot. Otherwise it takes the
-        document that this node wants to propose.
-        """
+        """Chooses the document for Accept: the one that the promises report with the highest ballot, or else this node's own."""
         promises = attempt.promises.values()
         accepted = [(promise.accepted, promise.document) for promise in promises if promise.accepted is not None]
         if accepted:
@@ -512,10 +462,7 @@ class Paxos:
     # -- learner
 
     def _decided(self, document: Document, now_ms: float) -> None:
-        """Installs a document that a majority has accepted from this node, or that this node imposes without a vote.
-
-        It sends the document to all earlier and present members, and goes on with the queued proposals.
-        """
+        """Installs a decided document, sends it to all earlier and present members, and goes on with the proposals."""
         present = self.topology.document
         assert present is not None
         self._install(document)
@@ -553,10 +500,8 @@ class Paxos:
         self._request_epochs(document)
 
     def _request_epochs(self, document: Document) -> None:
-        """Schedules repeated requests for the epoch of each node that may lack `document`. A node that is behind then gets
-        the document.
-
-        If this node is a voter, it asks all members. Otherwise it asks only the voters.
+        """Schedules requests for the epochs of nodes that may lack `document`. A voter asks all
+        members, and others the voters.
         """
         self._document_paces.clear()
         self._epochs = {member.id: self._epochs.get(member.id, 0) for member in document.members}
@@ -565,11 +510,7 @@ class Paxos:
         self._epoch_requests = {node: Pace(self._rng) for node in behind}
 
     def tell_former(self, peer: NodeId, now_ms: float) -> None:
-        """Sends the current document to `peer`, a former member that still behaves as a member, so that the peer learns of
-        its removal.
-
-        If it is called repeatedly, it sends the document only at growing intervals.
-        """
+        """Sends the document to a former member, so that it learns of its removal. Repeated calls send at growing intervals."""
         self._send_document(peer, now_ms)
 
     def _send_document(self, peer: NodeId, now_ms: float) -> None:
@@ -577,11 +518,7 @@ class Paxos:
             self.outbox.append((peer, Learn(self._document)))
 
     def _resume_proposals(self, document: Document, now_ms: float) -> None:
-        """Reports success to the first queued proposal if the newly decided `document` is the one that this proposal asked
-        for.
-
-        In any case, it then starts a ballot for the first proposal that is still queued.
-        """
+        """Ends the first proposal if it has asked for the decided `document`, and starts the next ballot."""
         if self._proposals and self._proposals[0].sent == self._document:
             self._proposals.pop(0).done(document)
         self._start_proposal(now_ms)
@@ -589,11 +526,7 @@ class Paxos:
     # -- admission of new members
 
     def _admit(self, sender: NodeId, request: Join, now_ms: float) -> None:
-        """Proposes to add `sender`, which has sent a Join request, to the cluster's members.
-
-        When the proposal has ended, the sender gets the new document or a refusal. Further requests from the sender are
-        ignored until then.
-        """
+        """Proposes to admit a node, and ignores its further requests until it has got the new document or a refusal."""
         member = request.member
         if sender != member.id:
             self.outbox.append((sender, JoinRefused("a node can ask to join for itself only", False)))
@@ -622,20 +555,14 @@ class Paxos:
         self.propose(change, answer, now_ms)
 
     def _share_applicants(self, applicants: Sequence[Applicant], now_ms: float) -> None:
-        """Records that these nodes wait for their data centre, and tells the members that are up, which its other nodes may
-        ask (T7).
-        """
+        """Records that these nodes wait, and tells the other members, which further nodes of that data centre may ask (T7)."""
         for applicant in applicants:
             if self.applicants.note(applicant, now_ms) and self.topology.allows(Format.SHARED_APPLICANTS):
                 others = [node for node in self.topology.members if node != self.me and self._is_up(node)]
                 self.outbox += [(node, applicant) for node in others]
 
     def _join(self, document: Document, member: Member, check_datacenter: Callable[[], None]) -> Document | None:
-        """Returns the next document, in which the node `member` is admitted to the cluster, or None if nothing changes.
-
-        Raises ChangeRefused where `document_changes.join` does. It also refuses to replace a member that an operator has
-        declared lost, if that member is up again with its data (T4).
-        """
+        """Applies `document_changes.join`, but refuses to replace a member that was declared lost and is up again (T4)."""
         formats = self.topology.formats
         needed = document.successor().format
         # T6: a node of an older version would have the whole document refused.
@@ -669,11 +596,7 @@ _head_decoder = msgspec.msgpack.Decoder(_Head)
 
 
 def saved_document(saved: bytes) -> Document | None:
-    """Returns the topology document that is contained in `saved`, a result of `Paxos.state`, or None if it contains no
-    document.
-
-    Raises PaxosStateDamaged, TopologyDamaged or TopologyTooNew if `saved` cannot be read.
-    """
+    """Returns the document in a result of `Paxos.state`, if any. Raises PaxosStateDamaged, TopologyDamaged or TopologyTooNew."""
     document = _decode_state(saved).document
     return Document.decode(document) if document else None
 

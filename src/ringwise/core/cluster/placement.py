@@ -59,11 +59,9 @@ _ORDER_SLACK = 0.05  # loads of first owners may differ so much from even ones: 
 def plan(
     members: Sequence[Member], replicas: Copies, previous: Sequence[tuple[NodeId, ...]] | None, slots: int = SLOTS
 ) -> Owners:
-    """Assigns `slots` hash slots to the members, and returns the preference list of each slot.
+    """Returns a preference list for each slot, with as many owners in each data centre as `replicas` and its members allow.
 
-    `replicas` is the number of owners that a slot gets in each data centre: one number for all, or a number for each. A data
-    centre with too few members uses all of them. `previous` has each slot's current owners, which stay as far as possible. It
-    is None for a new cluster.
+    The `previous` owners stay as far as possible. They are None for a new cluster.
     """
     plans: list[Owners] = []
     datacenters = by_datacenter(members)
@@ -78,7 +76,6 @@ def plan(
 
 
 def by_datacenter(members: Iterable[Member]) -> dict[str, list[Member]]:
-    """Groups the members by data centre, keeping their order."""
     datacenters: dict[str, list[Member]] = {}
     for member in members:
         datacenters.setdefault(member.dc, []).append(member)
@@ -86,7 +83,6 @@ def by_datacenter(members: Iterable[Member]) -> dict[str, list[Member]]:
 
 
 def owners_among(owners: Sequence[tuple[NodeId, ...]], members: Sequence[Member]) -> Owners:
-    """Returns the preference lists with every node removed that is not one of `members`."""
     ids = {member.id for member in members}
     lists = {nodes: tuple(node for node in nodes if node in ids) for nodes in set(owners)}
     return [lists[nodes] for nodes in owners]
@@ -135,11 +131,7 @@ def _from_previous(
 
 
 def _evened(members: Sequence[Member], copies: int, lists: Sequence[Sequence[int]]) -> list[tuple[int, ...]]:
-    """Returns the preference lists `lists`, adjusted so that each member owns its fair share of the slots.
-
-    Owners are indexes into `members`. The given lists may be slightly uneven, because the shares were rounded twice: first
-    for each machine, and then for the members on that machine.
-    """
+    """Evens out lists that are slightly uneven, because the shares were rounded for machines and again for their members."""
     planner = _Planner(members, copies, len(lists))
     for empty, nodes in zip(planner.lists, lists, strict=True):
         for position, node in enumerate(nodes):
@@ -148,10 +140,8 @@ def _evened(members: Sequence[Member], copies: int, lists: Sequence[Sequence[int
 
 
 def plan_in_sets(members: Sequence[Member], copies: int, present: Owners) -> Owners | None:
-    """Returns one preference list for each slot of a data centre, such that the lists have few distinct sets of owners.
-
-    Returns None if the members' racks and hosts do not allow few sets. It prefers the sets that own the most slots in
-    `present`, the current lists. The result is not in slot order, so the caller has to decide which slot gets which list.
+    """Returns preference lists with few sets of owners, in no order, or None if racks and hosts do not allow that. It prefers the
+    sets that own the most slots at `present`.
     """
     if can_align(members, copies):
         alignment = Alignment(members)
@@ -176,32 +166,19 @@ def _from_largest_sets(members: Sequence[Member], copies: int, present: Owners) 
 
 
 def can_align(members: Sequence[Member], copies: int) -> bool:
-    """Returns whether slots can be assigned to whole machines first, and then divided among the members on each machine.
-
-    This needs a machine that runs several members, and more than one copy of each slot. Also, the machines must suffice to
-    keep all copies of a slot on different machines.
-    """
+    """Returns whether alignment.py applies: some machine runs several members, and each copy can have a machine of its own."""
     has_processes = len(set(_hosts(members))) < len(members)
     return copies > 1 and has_processes and copies_per_rack_and_host(members, copies)[1] == 1
 
 
 def count_of_sets(members: Sequence[Member], copies: int) -> int:
-    """Returns how many distinct sets of `copies` owners it takes for each member to share slots with about PARTNERS other
-    members.
-
-    A finished assignment of slots may have up to one more set for each member, because balancing the members' loads adds
-    sets.
-    """
+    """Returns how many sets of owners give each member about PARTNERS partners. Evening out may add one for each member."""
     return ceil(len(members) * PARTNERS / (copies * (copies - 1)))
 
 
 def can_have_sets(members: Sequence[Member], copies: int) -> bool:
-    """Returns whether the members' racks and hosts allow the slots to be assigned to only a few distinct sets of owners.
-
-    `copies` must be above 1. The members must be in exactly `copies` racks, or all in one rack. In the second case, they must
-    all share one host, or be on exactly `copies` hosts, or each have a host of its own.
-
-    In other layouts, few sets would make each change of the members move a fifth more slots than necessary.
+    """Returns whether the members' racks and hosts allow a table with few sets of owners. In other layouts, few sets would make
+    each change of the members move a fifth more slots than necessary.
     """
     # In these layouts, each node can replace any other node of its rack, and needs no slots from other racks. In other layouts,
     # few sets leave the planner too little choice.
@@ -215,11 +192,8 @@ def _has_room_for_sets(members: Sequence[Member], copies: int, slots: int) -> bo
 
 
 def fair_shares(members: Sequence[Member], copies: int, slots: int = SLOTS) -> list[float]:
-    """Returns how many of the `slots` slots each member should hold, if each slot has `copies` owners.
-
-    The shares are proportional to the members' weights, within two limits. A member holds at most one copy of a slot. A rack
-    or a host holds at most as many copies of a slot as `copies_per_rack_and_host` allows. What a member cannot hold goes to
-    the other members.
+    """Returns how many slots each member should hold. That is proportional to its weight, except that what a member, host or rack
+    may not hold goes to the others.
     """
     racks = _racks(members)
     hosts = _hosts(members)
@@ -246,10 +220,7 @@ def fair_shares(members: Sequence[Member], copies: int, slots: int = SLOTS) -> l
 
 
 def copies_per_rack_and_host(members: Sequence[Member], copies: int) -> tuple[int, int]:
-    """Returns how many of a slot's `copies` one rack may hold, and how many one host may hold.
-
-    These are the lowest limits under which the members can hold all copies. With at least `copies` racks, both limits are 1.
-    """
+    """Returns how many of a slot's `copies` one rack and one host may hold: the lowest limits under which all copies fit."""
     racks = _racks(members)
     hosts = _hosts(members)
     rack_of_host = dict(zip(hosts, racks, strict=True))
@@ -280,22 +251,14 @@ def _numbered(labels: Sequence[Hashable]) -> list[int]:
 
 
 def _bounds(shares: Sequence[float], slack: float) -> Bounds:
-    """Returns two lists: the fewest slots that each node may hold, and the most.
-
-    `shares` has each node's ideal number of slots, and `slack` is the fraction by which a node may deviate. The lower bounds
-    are rounded down, and the upper bounds up.
-    """
+    """Returns the least and the greatest load of each node, if it may deviate from its share by the fraction `slack`."""
     low = [floor(share * (1 - slack) + _ROUNDING) for share in shares]
     high = [ceil(share * (1 + slack) - _ROUNDING) for share in shares]
     return low, high
 
 
 def _rounded(members: Sequence[Member], shares: Sequence[float]) -> list[int]:
-    """Rounds `shares`, each member's ideal number of slots, to whole numbers with the same total.
-
-    The total of each rack and of each host also changes by less than one slot. So rounding gives no rack or host more slots
-    than it may hold.
-    """
+    """Rounds the shares to whole slots, so that the total stays, and that of each rack and host changes by less than one."""
     racks, hosts = _racks(members), _hosts(members)
     whole = [0] * len(members)
     total = 0.0  # This running sum is what is rounded, with the members of a rack and of a host side by side.
@@ -308,11 +271,10 @@ def _rounded(members: Sequence[Member], shares: Sequence[float]) -> list[int]:
 
 
 class _Planner:
-    """Builds the *table* of one data centre: a preference list of N owners for each slot.
+    """Builds the table of one data centre.
 
-    A node is named by its index in `members`. Its *load* is the number of slots that it holds, and its *share* is the load
-    that it should have by its weight. A node *fits* into a list if it is not in the list yet, and its rack and its host may
-    hold another copy of that slot.
+    A node is named by its index in `members`, and its *load* is the number of slots that it holds. It *fits* into a list that
+    lacks it if its rack and its host may hold another copy of that slot.
     """
 
     def __init__(self, members: Sequence[Member], copies: int, slots: int) -> None:
@@ -328,18 +290,13 @@ class _Planner:
         self.loads = [0] * len(members)
 
     def result(self) -> list[tuple[int, ...]]:
-        """Balances the table, and returns the preference list of each slot.
-
-        It evens out the nodes' loads, and how often each node comes early in a list.
-        """
+        """Evens out and orders the table, and returns it."""
         self.even_out()
         self.order()
         return list(map(tuple, self.lists))
 
     def fits(self, nodes: Sequence[int], position: int, node: int) -> bool:
-        """Returns whether `node` would fit into the preference list `nodes` at `position`, in place of any owner at that
-        position.
-        """
+        """Returns whether `node` would fit into the list `nodes` at this place, instead of any owner there."""
         rack = self.racks[node]
         host = self.hosts[node]
         in_rack = in_host = 0
@@ -352,11 +309,7 @@ class _Planner:
         return in_rack < self.rack_max and in_host < self.host_max
 
     def replaceable(self, node: int, *owners: int) -> Sequence[int]:
-        """Returns those of a slot's `owners` that `node` may replace without putting too many copies on one host or rack.
-
-        If the host of `node` has as many copies as allowed, only the owners on that host qualify. Else, if its rack has as
-        many as allowed, only the owners in that rack qualify. Otherwise all owners qualify.
-        """
+        """Returns those of a slot's `owners` that `node` may replace without putting too many copies on one host or rack."""
         in_rack = [other for other in owners if self.racks[other] == self.racks[node]]
         in_host = [other for other in in_rack if self.hosts[other] == self.hosts[node]]
         if len(in_host) >= self.host_max:
@@ -368,10 +321,8 @@ class _Planner:
         self.loads[node] += 1
 
     def keep(self, previous: Sequence[tuple[NodeId, ...]]) -> None:
-        """Starts the table from `previous`, the slots' earlier preference lists.
-
-        An earlier owner keeps its position in a list if it is still a member and still fits. The positions that stay empty
-        are recorded in `gaps`.
+        """Keeps each previous owner in its place if it is still a member and still fits, and records
+        the other places in `gaps`.
         """
         number = {member.id: node for node, member in enumerate(self.members)}
         kept: dict[tuple[NodeId, ...], list[int]] = {}
@@ -388,10 +339,8 @@ class _Planner:
                 self.gaps[slot] = [position for position, node in enumerate(nodes) if node == _GAP]
 
     def fill_from(self, sets: Sequence[tuple[int, ...]], most: Sequence[int]) -> None:
-        """Fills the empty table by assigning its slots round robin to the given `sets` of owners.
-
-        `most` has the greatest load of each node. A set gets no more slots once one of its nodes has reached that load. Slots
-        that are left over go to other combinations of the nodes that still have room.
+        """Deals the slots round robin to the `sets` of owners, until their nodes have the loads in
+        `most`. Then fills the rest.
         """
         loads = self.loads
         counts = [0] * len(sets)
@@ -414,11 +363,8 @@ class _Planner:
         self._wrap_around(self.lists[len(dealt) :], most)
 
     def _wrap_around(self, lists: Sequence[list[int]], most: Sequence[int]) -> None:
-        """Fills these empty preference lists node by node, until each node's load has reached its entry in `most`.
-
-        It fills the first position of all lists, then the second position of all lists, and so on. This is McNaughton's rule
-        (1959), with which each node adds at most one distinct set of owners. A position stays empty if the node whose turn it
-        is does not fit there.
+        """Fills empty lists column by column and node by node, up to the loads in `most`. By this rule (McNaughton 1959), each
+        node adds at most one set of owners. A place stays empty if the node whose turn it is does not fit.
         """
         places = ((nodes, position) for position in range(self.copies) for nodes in lists)
         for node in sorted(range(len(self.members)), key=lambda node: (self.racks[node], self.hosts[node], node)):
@@ -427,12 +373,8 @@ class _Planner:
                     self.place(nodes, position, node)
 
     def walk(self, most: Sequence[int]) -> None:
-        """Fills each empty position in the preference lists with the first node clockwise on the hash ring that fits and has
-        room.
-
-        A node has room while its load is below its entry in `most`. If no node that fits has room, the least overloaded node
-        that fits is taken. Adjacent slots that had the same owners start their search at the same point of the ring, so that
-        they get the same new owners.
+        """Fills each gap with the first node clockwise that fits and is below its load in `most`, or else with the least
+        overloaded one that fits. The slots of a segment start at the same point, so that they get the same owners.
         """
         ring = Ring([(member.name, member.weight) for member in self.members], self.slots)
         loads = self.loads
@@ -477,11 +419,8 @@ class _Planner:
 
         @lru_cache(maxsize=16)  # in a small cluster, the same few nodes are looked up again and again
         def near(node: int) -> list[int]:
-            """Returns all slots in the order in which `node` should take them over.
-
-            The shorter the clockwise distance from a slot to a virtual node of `node` on the hash ring, the earlier the slot
-            comes. Adjacent slots with the same owners stay together in the result. In a large cluster, all slots with the
-            same set of owners stay together, so that a joining node adds few new sets of owners.
+            """Returns all slots in the order in which `node` should take them: first those just before its virtual nodes.
+            Segments stay together. In a large cluster, so do sets of owners, so that a join adds few sets.
             """
             member = self.members[node]
             slots = self.slots
@@ -525,11 +464,8 @@ class _Planner:
         _Balancer(self.loads, self.shares, bounds, segments, near, givers, hand_over).run()
 
     def order(self) -> None:
-        """Reorders the owners within the preference lists, so that each node comes early in a list in proportion to its
-        share.
-
-        It first balances how often each node is among the first N - 1 owners, by swaps with position N. It then repeats this
-        for the first N - 2 owners, and so on, down to the first owner.
+        """Swaps owners within their lists, so that each node is among the first N - 1, then the first N - 2, and so on, in
+        proportion to its share.
         """
         slots_of: list[list[int]] = [[] for _ in self.members]
         for slot, nodes in enumerate(self.lists):
@@ -555,16 +491,11 @@ class _Planner:
 
 
 class _Balancer:
-    """Moves slots between nodes until each node's *load*, its number of slots, is within its bounds. It uses augmenting
-    paths.
+    """Moves slots between nodes along augmenting paths, until the load of each is within its bounds.
 
-    A node's *share* is its ideal load. A *giver* is a node that hands a slot over, and a *receiver* is the node that gets it.
-    In a *chain*, each node gives a slot to the next, so only the loads at the two ends change. A `bound` is a list with a
-    load for each node.
-
-    A *segment* is a range of adjacent slots with the same owners, which should move together. `segments` has the segment of
-    each slot. `givers(node, slot)` names the owners of a slot that the node may replace. `near(node)` lists the slots in the
-    order in which the node should get them, with the slots of a segment in a row.
+    In a *chain*, each node gives a slot to the next, so only the loads at its ends change. A `bound` has a load for each node.
+    `givers(node, slot)` names the owners that the node may replace. `near(node)` lists the slots in the order in which the node
+    should get them, with those of a segment in a row.
     """
 
     def __init__(
@@ -605,11 +536,9 @@ class _Balancer:
                 break
 
     def receive(self, receiver: int, bound: Sequence[int]) -> None:
-        """Moves slots directly to `receiver`, until its load reaches `bound[receiver]` or no node can give it a slot.
+        """Moves slots from nodes above their `bound` directly to `receiver`, until that reaches its own.
 
-        Only nodes whose load is above their own entry in `bound` give. Among these, the node furthest above its share gives
-        first. One giver hands over a whole segment if it can, because equally loaded givers would otherwise alternate and
-        split the segment.
+        The node furthest above its share gives a whole segment if it can, because equally loaded givers would otherwise split it.
         """
         loads = self.loads
         shares = self.shares
@@ -626,10 +555,8 @@ class _Balancer:
                 self._move(slot, giver, receiver)
 
     def receive_by_chain(self, receiver: int, goal: float, bound: Sequence[int]) -> bool:
-        """Moves slots to `receiver` along the shortest chain whose first node has a load above its entry in `bound`.
-
-        It uses that chain until the receiver has `goal` slots, or the chain has no more to give. Returns whether any slot
-        moved.
+        """Moves slots to `receiver`, up to `goal`, along the shortest chain from a node above its
+        `bound`. Returns whether it did.
         """
         if self.loads[receiver] >= goal:
             return False
@@ -653,10 +580,7 @@ class _Balancer:
         return False
 
     def _offers(self, node: int, reached: Iterable[int]) -> Iterator[tuple[int, int]]:
-        """Yields (giver, slot) once for each node that can give `node` a slot, except for the nodes in `reached`.
-
-        The slot is the first in the order of `near(node)` that this giver can hand over.
-        """
+        """Yields each giver that is not `reached` yet once, with the nearest slot that it can give to `node`."""
         wanted = set(self.possible_givers.get(node, range(len(self.loads)))).difference(reached)
         found: set[int] = set()
         for slot in self.near(node):
@@ -670,11 +594,7 @@ class _Balancer:
         self.possible_givers[node] = found
 
     def _repeat(self, hops: Sequence[tuple[int, int]], goal: float, bound: Sequence[int]) -> None:
-        """Moves more slots along a chain of (giver, receiver) pairs, since thousands of slots may need the same chain.
-
-        It stops when the first giver is down to its `bound`, the last receiver has `goal` slots, or a pair has no slot to
-        move.
-        """
+        """Moves more slots along a chain of (giver, receiver) pairs, since thousands of slots may need the same chain."""
 
         def movable(giver: int, receiver: int) -> Iterator[int]:
             yield from (slot for slot in self.near(receiver) if giver in self.givers(receiver, slot))

@@ -26,12 +26,8 @@ class Rack(NamedTuple):
 
 
 def critical_racks(document: Document) -> Counter[Rack]:
-    """Returns the racks whose failure would leave some slots without a majority of their owners, each with the number of such
-    slots.
-
-    A rack counts for a slot only if it holds several copies of that slot. If the rack's data centre has other racks, the
-    majority is taken among the slot's owners in that data centre (R10). Otherwise it is taken among all owners. The result is
-    empty if no member names a rack.
+    """Returns the racks that hold several copies of a slot, without which it has no majority, each with the number of such slots.
+    If the rack's data centre has other racks, only the owners in that data centre count (R10).
     """
     critical: Counter[Rack] = Counter()
     if not any(member.rack for member in document.members):
@@ -49,12 +45,7 @@ def critical_racks(document: Document) -> Counter[Rack]:
 
 
 def set_rack(document: Document, rack: str, names: Collection[str]) -> Document | None:
-    """Returns the next topology document, in which the members with these `names` are in `rack`, or None if they are there
-    already.
-
-    The slots are then reassigned, so that the copies of each slot are in different racks again (T4). Raises ChangeRefused for
-    an unknown name.
-    """
+    """Puts the named members into `rack`, and has the slots reassigned (T4). Returns None if they are there already."""
     present = {member.name for member in document.members if member.id not in document.former_ids}
     if unknown := ", ".join(name for name in names if name not in present):
         raise ChangeRefused(f"there is no member {unknown}")
@@ -65,12 +56,7 @@ def set_rack(document: Document, rack: str, names: Collection[str]) -> Document 
 
 
 def report_own_rack(document: Document | None, started: Member, config: NodeConfig, conditions: Conditions) -> None:
-    """Sets or clears two warnings about this node's option `--rack` in `conditions`, the node's list of problems for
-    operators.
-
-    One warning says that the option differs from the node's rack in the topology document. The other says that the option was
-    given with an empty value. `started` describes this node according to its command-line options.
-    """
+    """Sets or clears the conditions that this node was `started` with an empty `--rack`, or with another one than is recorded."""
     if document is None or (recorded := document.member(started.id)) is None:
         return
     # The processes of a machine change together, or the planner would take them for two machines.

@@ -47,10 +47,8 @@ NUMBERS_MAX = 2**16  # the table numbers its lists and routes with 16 bits
 
 
 def regroup(document: Document) -> Document:
-    """Returns the next topology document, with planned moves of slots that *regroup* the cluster.
-
-    After these moves, the slots have fewer distinct sets of owners, or form fewer ranges of adjacent slots with equal owners.
-    The call takes about a second. Raises ChangeRefused if there is little to gain, or the cluster cannot regroup now.
+    """Returns the next document, with the moves of a regrouping. It takes about a second, and refuses
+    as `regrouped_owners` does.
     """
     planned = regrouped_owners(document)
     pairs = list(zip(document.owners(), planned, strict=True))
@@ -61,10 +59,7 @@ def regroup(document: Document) -> Document:
 
 
 def _aligned(present: PreferenceList, planned: PreferenceList) -> PreferenceList:
-    """Returns a slot's `present` owners, reordered to match its `planned` preference list.
-
-    An owner that stays gets its planned position. Each owner that leaves gets the position of a new owner.
-    """
+    """Reorders a slot's `present` owners: one that stays gets its planned place, and one that leaves gets that of a new owner."""
     # Reordering moves no data, and lets slots with the same owners and the same goal share a route. Every member works through
     # all routes of each document, and there would otherwise be several times as many.
     leaving = iter(sorted(set(present) - set(planned)))
@@ -72,12 +67,7 @@ def _aligned(present: PreferenceList, planned: PreferenceList) -> PreferenceList
 
 
 def regrouped_owners(document: Document) -> Owners:
-    """Returns the preference list that each slot would have after a *regrouping*.
-
-    A regrouping reassigns slots, so that they have fewer distinct sets of owners, or form fewer ranges with equal owners.
-    Raises ChangeRefused if the cluster holds no data, its members are changing, there is little to gain, or the moves would
-    not fit into a topology document.
-    """
+    """Returns each slot's preference list after a regrouping. Raises ChangeRefused if it is impossible now, or gains little."""
     if not document.formed:
         raise ChangeRefused("the cluster holds no data yet: start all its nodes together, with --expect")
     if document.settled or document.lost or document.bootstrapping:
@@ -97,12 +87,7 @@ def regrouped_owners(document: Document) -> Owners:
 def regrouped(
     members: Sequence[Member], replicas: Copies, present: Sequence[PreferenceList] | None, slots: int = SLOTS
 ) -> Owners:
-    """Returns a new preference list for each slot, which simplifies the current lists in `present`.
-
-    The new lists have fewer distinct sets of owners, or form fewer ranges of adjacent slots with equal owners. A data centre
-    with little to gain keeps its owners. `present` must not be None. Its type allows None only so that this function can
-    stand in for `placement.plan`.
-    """
+    """Regroups one range of slots. It stands in for `placement.plan`, but `present` must not be None."""
     assert present is not None and len(present) == slots
     before, after = list[Owners](), list[Owners]()
     for datacenter, local in by_datacenter(members).items():
@@ -114,12 +99,7 @@ def regrouped(
 
 
 def _regrouped_datacenter(members: Sequence[Member], copies: int, present: Owners) -> Owners:
-    """Returns a simpler preference list for each slot of one data centre, or the current lists `present` if there is little
-    to gain.
-
-    It first tries to reduce the number of distinct sets of owners by at least a quarter. If that fails, it tries the same for
-    the number of ranges of adjacent slots with equal owners.
-    """
+    """Returns lists with a quarter fewer sets of owners, or else with a quarter fewer runs, or else the `present` ones."""
     least = RUNS_ALLOWED_IF_LARGE if len(members) >= SETS_FROM_MEMBERS else RUNS_ALLOWED
     allowed = max(least, len(runs_of(plan(members, copies, None, len(present)))))
     planned = plan_in_sets(members, copies, present)
@@ -139,12 +119,7 @@ def count_sets(members: Sequence[Member], owners: Iterable[PreferenceList]) -> i
 
 
 def is_worth_regrouping(members: Sequence[Member], replicas: Copies, owners: Iterable[PreferenceList]) -> bool:
-    """Estimates quickly whether a reassignment of slots could halve the number of distinct sets of owners in some data
-    centre.
-
-    `owners` are the slots' current preference lists. Only a data centre that is large, or has machines with several members,
-    can qualify.
-    """
+    """Estimates quickly whether a regrouping could halve the number of sets of owners in some data centre."""
     lists = list(set(owners))
     for datacenter, local in by_datacenter(members).items():
         most = _sets_after_regrouping(local, min(copies_in(replicas, datacenter), len(local)), lists)
@@ -154,12 +129,7 @@ def is_worth_regrouping(members: Sequence[Member], replicas: Copies, owners: Ite
 
 
 def _sets_after_regrouping(members: Sequence[Member], copies: int, lists: Owners) -> int | None:
-    """Estimates how many distinct sets of owners a data centre would have after its slots were reassigned to as few sets as
-    is useful.
-
-    `lists` are the current preference lists. Returns None if the data centre is too small for such a reassignment, or its
-    racks and hosts do not allow one.
-    """
+    """Estimates how many sets of owners a regrouping would leave in a data centre. Returns None if it cannot regroup."""
     if can_align(members, copies) and all(member.weight for member in members):
         alignment = Alignment(members)
         machines = alignment.machines
@@ -175,12 +145,7 @@ def _sets_after_regrouping(members: Sequence[Member], copies: int, lists: Owners
 
 
 def _check_size(present: Owners, planned: Owners) -> None:
-    """Raises ChangeRefused if the moves from the preference lists `present` to the lists `planned` might not fit into a
-    topology document.
-
-    A document has NUMBERS_MAX entries for lists of owners and for sequences of such lists. A slot changes one owner at a
-    time, so each list in between needs an entry too. Each moving slot may need one more entry for its sequence.
-    """
+    """Raises ChangeRefused if the moves might not fit into a document, which numbers each route, and each list on the way."""
     between = sum(max(0, len(set(new) - set(old)) - 1) for old, new in set(zip(present, planned, strict=True)))
     needed = len({*present, *planned}) + between + len(present)
     if needed > NUMBERS_MAX:
@@ -192,12 +157,10 @@ def _sets(owners: Iterable[PreferenceList]) -> set[frozenset[bytes]]:
 
 
 def _deal(planned: Owners, present: Owners) -> Owners:
-    """Assigns the preference lists in `planned` to slots, so that many current owners stay. Returns the new list of each
-    slot.
+    """Gives each slot one of the `planned` lists, so that many of its `present` owners stay.
 
-    `present` has the current list of each slot. The slots that can keep all their owners get a list first, then the slots
-    that can keep all but one, and so on. Within each such round, the slots with the fewest suitable lists come first. Equal
-    lists are handed out one after another, so that they go to adjacent slots.
+    The slots that can keep all their owners choose first, then those that can keep all but one, and so on. Among these, slots
+    with few suitable lists come first. Equal lists go to adjacent slots.
     """
     piles: defaultdict[PreferenceList, Owners] = defaultdict(list)  # by set
     waiting: defaultdict[PreferenceList, list[int]] = defaultdict(list)  # by set: its slots

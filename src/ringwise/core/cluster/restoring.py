@@ -47,13 +47,9 @@ class SavedBuckets(msgspec.Struct, frozen=True):
 
 
 def layout_of(document: Document) -> str:
-    """Returns a hash of the members and the slot owners in a topology document.
+    """Returns a hash of the members and the owners, which all snapshots of one backup have to share.
 
-    A backup consists of one snapshot from each node, and the documents in all these snapshots must have the same hash. The
-    hash leaves out buckets, ACL users and Lua libraries, because these may change between two snapshots. A restore takes them
-    from the newest document.
-
-    For a document in a format from before release 0.6.0, the result is the document's epoch as text.
+    It leaves out buckets, users and libraries, which may change between two snapshots. Before release 0.6.0, it was the epoch.
     """
     if not document.allows(Format.BACKUP_LAYOUTS):
         return str(document.epoch)
@@ -63,13 +59,10 @@ def layout_of(document: Document) -> str:
 
 
 def begin_restore(document: Document, backup: str, saved: SavedBuckets, members_expected: int) -> Document | None:
-    """Returns the next topology document, which marks a new cluster as being restored from the backup named `backup`.
+    """Marks a new cluster as being restored, and gives it the `saved` buckets with their prefixes, so that records need no
+    change.
 
-    Returns None if this restore has begun already. The document gets the backup's buckets from `saved`. They keep the
-    prefixes of their storage keys, so the backup's records can be stored unchanged.
-
-    Raises ChangeRefused if the cluster is not new, has fewer than `members_expected` members, or cannot take the saved
-    buckets.
+    Returns None if this restore has begun. Raises ChangeRefused if the cluster is not new, lacks members, or cannot take them.
     """
     if document.restoring == backup:
         return None
@@ -101,11 +94,9 @@ def begin_restore(document: Document, backup: str, saved: SavedBuckets, members_
 
 
 def end_restore(document: Document, backup: str, saved: Sequence[User] = ()) -> Document | None:
-    """Returns the next topology document, which opens a restored cluster to clients, or None if the cluster is open already.
+    """Opens a restored cluster to clients, or returns None if it is open. Raises ChangeRefused if this restore has not begun.
 
-    The document gets the backup's ACL users from `saved`, except where the cluster has a user of the same name. The users are
-    added only at the end, because their rules could have locked out the client that runs the restore. Raises ChangeRefused if
-    the restore of this backup has not begun, or the users exceed a limit.
+    The `saved` users are added only now, because their rules could have locked out the client that runs the restore.
     """
     if document.formed:
         return None
@@ -117,11 +108,8 @@ def end_restore(document: Document, backup: str, saved: Sequence[User] = ()) -> 
 
 
 def check_restoring(document: Document, changed: Document) -> None:
-    """Raises ChangeRefused if the next topology document, `changed`, would alter the members, slot owners or buckets during a
-    restore.
-
-    A cluster that is being restored reassigns slots without moving their data. So the new owners would lack the restored
-    data.
+    """Raises ChangeRefused if `changed` alters members, owners or buckets during a restore, when no
+    data would follow the slots.
     """
 
     def essentials(each: Document) -> object:
@@ -132,12 +120,7 @@ def check_restoring(document: Document, changed: Document) -> None:
 
 
 def _fitted(document: Document, rules: BucketRules) -> BucketRules:
-    """Returns the rules of a bucket from a backup, with a replication factor N that suits the cluster which is being
-    restored.
-
-    A bucket that had its own N keeps it, unless that N names a data centre which the cluster lacks. All other buckets get the
-    cluster's N. Raises ChangeRefused if the rules are invalid with the resulting N.
-    """
+    """Returns a saved bucket's rules with the cluster's N, unless it has an N of its own that the cluster can meet."""
     is_possible = isinstance(rules.n, int) or rules.n.keys() <= document.datacenters
     n = rules.n if copies_decided_by(rules.number) and is_possible else document.replicas
     try:
@@ -147,10 +130,8 @@ def _fitted(document: Document, rules: BucketRules) -> BucketRules:
 
 
 def _check_numbers(saved: SavedBuckets) -> None:
-    """Raises ChangeRefused if the buckets of a backup have numbers, names or FLUSHDB counters that no cluster could have
-    produced.
-
-    The check is needed because `saved` comes from a client, and every node will rely on it.
+    """Raises ChangeRefused if no cluster could have made these buckets. They come from a client, and
+    every node relies on them.
     """
 
     def is_valid(rules: BucketRules) -> bool:

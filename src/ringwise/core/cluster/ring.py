@@ -44,15 +44,12 @@ def slot_of(key: bytes) -> int:
 
 
 def slot_point(slot: int, slots: int = SLOTS) -> int:
-    """Returns the position of a slot on the hash ring of 2^128 points, if the ring has `slots` evenly spaced slots."""
+    """Returns the point of a slot on the circle."""
     return slot * ((1 << CIRCLE_BITS) // slots)
 
 
 def points_of(name: str, weight: float) -> list[int]:
-    """Returns the positions of a node's virtual nodes on the hash ring. A greater `weight` gives more positions.
-
-    A different weight only lengthens or shortens the list at its end, so the other positions stay the same.
-    """
+    """Returns the points of a node's virtual nodes. Another weight only lengthens or shortens the list at its end."""
     prefix = name.encode() + b"#"
     count = max(VIRTUAL_NODES_MIN, round(VIRTUAL_NODES * weight))
     return [xxh3_128_intdigest(prefix + b"%d" % number) for number in range(count)]
@@ -64,11 +61,7 @@ def _sorted_points(name: str, weight: float) -> list[int]:
 
 
 def successors(slot: int, nodes: Sequence[tuple[str, float]]) -> list[str]:
-    """Returns the names of `nodes` in the order in which a clockwise walk around the hash ring meets them, starting at
-    `slot`.
-
-    Each node is given as (name, weight).
-    """
+    """Returns the names of `nodes` (name, weight) in the order in which a clockwise walk from the slot meets them."""
     start = slot_point(slot)
 
     def distance(node: tuple[str, float]) -> int:

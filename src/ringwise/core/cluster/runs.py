@@ -16,16 +16,13 @@ SEGMENTS_MIN = 256  # With fewer, a node shares slots with too few others to han
 
 
 def runs_of(table: Iterable[object]) -> list[range]:
-    """Splits `table` into maximal stretches of equal adjacent entries, and returns the range of indexes of each stretch."""
     ends = accumulate((len(list(run)) for _, run in groupby(table)), initial=0)
     return [range(start, end) for start, end in pairwise(ends)]
 
 
 def segments_of(table: Sequence[object]) -> list[range]:
-    """Returns each slot's *segment*: a range of adjacent slots with equal owners, which should move to a new owner together.
-
-    `table` has the owners of each slot. A short stretch of slots with equal owners is one segment. A long stretch is cut into
-    several segments. The cuts are at fixed slot numbers, so repeated rebalancing adds at most SEGMENTS_MIN cuts in total.
+    """Returns each slot's *segment*, the part of its run that should move together. Long runs are cut at fixed slots, so repeated
+    rebalancing adds at most SEGMENTS_MIN cuts in total.
     """
     longest = max(1, len(table) // SEGMENTS_MIN)
     segments: list[range] = []
@@ -37,11 +34,8 @@ def segments_of(table: Sequence[object]) -> list[range]:
 
 
 def coalesced(table: Sequence[PreferenceList], most: int) -> list[PreferenceList]:
-    """Returns an approximation of `table`, the owners of each slot, that has at most `most` ranges of adjacent slots with
-    equal owners.
-
-    Short ranges are merged. A merged range gets the nodes that hold most of its slots, sorted by id. The result may be
-    unbalanced, and may put several copies on one rack or host.
+    """Merges short runs until at most `most` are left. A merged run gets the nodes that hold most of its slots, so the result may
+    be uneven, and may put several copies on one rack or host.
     """
     sets = [tuple(sorted(owners)) for owners in table]
     runs = runs_of(sets)

@@ -77,19 +77,11 @@ SLOTS_AT_ONCE = 8192
 
 
 def set_weight(document: Document, name: str, weight: float) -> Document | None:
-    """Returns the next topology document, in which the named member has this weight, or None if it has the weight already.
-
-    With the weight 0, the member hands its data over and leaves.
-    """
     return set_weights(document, [_member(document, name)], weight)
 
 
 def set_weights(document: Document, changed: Sequence[Member], weight: float) -> Document | None:
-    """Returns the next topology document, in which all members in `changed` have this weight, or None if they have it
-    already.
-
-    Raises ChangeRefused if the weight is invalid, the cluster is not formed, or too few members would be left for N copies.
-    """
+    """Gives these members a weight. With 0, they hand their data over and leave."""
     if all(member.weight == weight for member in changed):
         return None
     if not 0 <= weight <= WEIGHT_MAX:
@@ -104,21 +96,14 @@ def set_weights(document: Document, changed: Sequence[Member], weight: float) ->
 
 
 def set_pace(document: Document, keys_per_s: int) -> Document | None:
-    """Returns the next topology document, with a limit on the keys per second that each node copies when slots move.
-
-    With 0, each node's own settings apply. Returns None if the limit is unchanged.
-    """
+    """Limits the keys per second that each node copies when slots move. With 0, each node's own settings apply."""
     if document.copy_keys_per_s == keys_per_s:
         return None
     return document.successor(copy_keys_per_s=keys_per_s)
 
 
 def remove(document: Document, name: str, node: NodeId) -> Document | None:
-    """Returns the next topology document, which removes the member `name` for good, or None if the member is removed already.
-
-    Other nodes then copy the member's slots from the remaining owners. `node` is the id that the member had when the operator
-    asked for the removal. Raises ChangeRefused if another node has the name now, and where `remove_all` does.
-    """
+    """Removes a member for good. `node` is the id that it had when the operator asked, so a successor of that name is safe."""
     if node in document.former_ids:
         return None
     member = _member(document, name)
@@ -128,15 +113,7 @@ def remove(document: Document, name: str, node: NodeId) -> Document | None:
 
 
 def remove_all(document: Document, removed: Sequence[Member], name: str, how: int = REMOVED) -> Document:
-    """Returns the next topology document, in which the members in `removed` are out of the cluster. `how` records the reason.
-
-    Raises ChangeRefused in these cases, with `name` standing for the members in the message:
-
-    * The cluster holds no data yet.
-    * A node that has replaced a lost member is still copying its data.
-    * Too few members would be left for all copies of a key.
-    * The members have the last copy of some keys.
-    """
+    """Removes members, whose slots are then copied from the other owners. `name` stands for them in the text of a refusal."""
     if not document.formed:
         raise ChangeRefused(f"the cluster holds no data yet: start {name} on an empty directory with --join")
     if set(document.bootstrapping).difference(each.id for each in removed):
@@ -151,11 +128,8 @@ def remove_all(document: Document, removed: Sequence[Member], name: str, how: in
 
 
 def remove_datacenters(document: Document, names: Collection[str], drop: Collection[str] = ()) -> Document | None:
-    """Returns the next topology document, which removes all members of the named data centres, or None if there are none
-    (T7).
-
-    A bucket is dropped if some of its keys have no copy in another data centre. The operator confirms this by naming such
-    buckets in `drop`. Raises ChangeRefused if `drop` does not name exactly these buckets, or if bucket 0 is one of them.
+    """Removes all members of some data centres (T7), and drops the buckets that have keys without a copy elsewhere. The operator
+    confirms that by naming exactly these buckets in `drop`.
     """
     removed = [member for member in document.members if member.dc in names and member.id not in document.former_ids]
     if not removed:
@@ -182,11 +156,7 @@ def remove_datacenters(document: Document, names: Collection[str], drop: Collect
 
 
 def recover(document: Document, lost: Collection[NodeId]) -> Document | None:
-    """Returns the next topology document, which removes the `lost` members even if data are lost with them (T8).
-
-    Returns None if these members are removed already. Other members that were about to leave the cluster stay in it. A slot
-    that has lost all its owners starts without data on one of the remaining members.
-    """
+    """Removes the `lost` members even if data are lost with them (T8). Other members that were about to leave stay."""
     removed = [member for member in document.members if member.id in lost and member.id not in document.former_ids]
     if not removed:
         return None
@@ -208,11 +178,7 @@ def recover(document: Document, lost: Collection[NodeId]) -> Document | None:
 
 
 def _within(document: Document, rules: BucketRules) -> BucketRules:
-    """Returns a bucket's rules without the data centres that have no members any more.
-
-    This affects only a replication factor N that names data centres. If none of those is left, the greatest of their numbers
-    becomes the N of every data centre. An R or W above the new N becomes "all".
-    """
+    """Returns a bucket's rules with an N that names only data centres with members. An R or W above that N becomes "all"."""
     if isinstance(rules.n, int):
         return rules
     left = {member.dc for member in document.members if member.weight}
@@ -225,14 +191,10 @@ def _within(document: Document, rules: BucketRules) -> BucketRules:
 def _without_members(
     document: Document, removed: Sequence[Member], *, shares: bool = False, how: int = REMOVED
 ) -> Document:
-    """Returns the next topology document, in which the `removed` members are former members, and pending slot moves are
-    cancelled.
+    """Makes the `removed` members former ones, and cancels the moves of slots.
 
-    With `shares`, the document also orders an exchange: the remaining owners of the removed members' slots send each other
-    their records before any slot moves. The exchange is ordered without `shares` too if a whole data centre is removed, the
-    replication factor is changing, or an earlier exchange is unfinished (T7).
-
-    Raises ChangeRefused if all other members are leaving the cluster.
+    The remaining owners of their slots first have to send each other their records (T7) if `shares` is set, a whole data centre
+    is removed, N is changing, or an earlier exchange is unfinished.
     """
     ids = {member.id for member in removed}
     members = [structs.replace(each, weight=0.0) if each.id in ids else each for each in document.members]
@@ -265,20 +227,12 @@ def _without_members(
 
 
 def end_sharing(document: Document, node: NodeId) -> Document:
-    """Returns the next topology document, which records that `node` has sent its records to the other owners of its slots
-    (T4, T7).
-
-    Some removals of members demand this from each remaining owner, because a write may be left on too few owners.
-    """
+    """Records that a surviving owner has sent its records to the other owners of its slots (T4, T7)."""
     return document.successor(survivors=[each.id for each in document.waits_for_survivors if each.id != node])
 
 
 def _buckets_without_copy(document: Document) -> list[BucketRules]:
-    """Returns the rules of each bucket in which the removal of members has left some slot without an owner that has the
-    slot's data.
-
-    Most buckets share the slots of bucket 0. Only bucket 0 is listed for all of these.
-    """
+    """Returns the buckets in which a removal has left some slot without a copy. Bucket 0 stands for all that share its slots."""
     empty = document.former_ids.union(document.lost, document.bootstrapping)
     orphans = {
         number
@@ -294,14 +248,7 @@ def _buckets_without_copy(document: Document) -> list[BucketRules]:
 
 
 def declare_lost(document: Document, name: str, node: NodeId | None = None) -> Document | None:
-    """Returns the next topology document, which declares the data of the member `name` lost (T4).
-
-    An empty node with the same name may then replace the member. Pending slot moves are cancelled, and are planned again when
-    the replacement has copied its data.
-
-    `node` is the id that the member had when the operator asked. Returns None if the member has been replaced since then, or
-    if the document would not change.
-    """
+    """Declares the data of one member lost, unless it has been replaced since the operator saw it with the id `node`."""
     old = next((member for member in document.members if member.name == name), None)
     if old is None:
         raise ChangeRefused(f"there is no member {name}")
@@ -309,10 +256,8 @@ def declare_lost(document: Document, name: str, node: NodeId | None = None) -> D
 
 
 def declare_all_lost(document: Document, members: Sequence[Member]) -> Document | None:
-    """Returns the next topology document, which declares the data of these members lost, so that empty nodes may replace
-    them.
-
-    Pending slot moves are cancelled. Returns None if the members are declared lost already, and no slot is moving.
+    """Declares the data of members lost, so that empty nodes may replace them (T4). Moves are
+    cancelled, and planned again later.
     """
     ids = [member.id for member in members]
     lost = list(dict.fromkeys([*document.lost, *ids]))
@@ -332,19 +277,13 @@ def declare_all_lost(document: Document, members: Sequence[Member]) -> Document 
 
 
 def keep_place(document: Document, node: NodeId) -> Document:
-    """Returns the next topology document, which withdraws the declaration that the data of `node` are lost.
-
-    It is for a member that has come back with its data before an empty node has replaced it.
-    """
+    """Withdraws the declaration of a loss, because the member has come back with its data before it was replaced."""
     return document.successor(lost=[each for each in document.lost if each != node])
 
 
 def abort(document: Document, down: Container[NodeId] = ()) -> Document:
-    """Returns the next topology document, which takes back an unfinished change of the members or of a replication factor.
-
-    Slots that have already moved will move back. A node that was joining will hand its slots over and leave. If such a node
-    is in `down` and serves no slot yet, it is removed at once. Raises ChangeRefused if no change is under way, or if too few
-    members would be left.
+    """Takes back an unfinished change of the members or of N, so slots move back, and joining nodes leave. One that is `down` and
+    serves no slot yet is removed at once.
     """
     if not document.settled:
         raise ChangeRefused("no change of the members is under way")
@@ -366,17 +305,12 @@ def abort(document: Document, down: Container[NodeId] = ()) -> Document:
 
 
 def is_to_plan(document: Document) -> bool:
-    """Returns whether new moves of slots should be planned now.
-
-    That is so if the members, their weights or racks, or a replication factor have changed since the last plan, and no slot
-    is moving. Planning also waits while the replacement of a lost member copies its data, because the replacement would miss
-    slots that move meanwhile.
-    """
+    """Returns whether moves should be planned now. That waits for a bootstrapping node, which would miss slots that move."""
     return document.unplanned and not (document.table.routes or document.bootstrapping)
 
 
 def plan_moves(document: Document, owners: Sequence[PreferenceList]) -> Document:
-    """Returns the next topology document, with the planned moves that lead each slot to its list in `owners`."""
+    """Plans the moves that lead each slot to its list in `owners`."""
     builder = _TableBuilder(document)
     builder.plan(owners)
     planned = builder.document(unplanned=False, survivors=[])
@@ -384,35 +318,24 @@ def plan_moves(document: Document, owners: Sequence[PreferenceList]) -> Document
 
 
 def new_owners(document: Document) -> set[NodeId]:
-    """Returns the nodes that are next in line to become an owner of some slot. A slot gets its planned owners one at a time."""
+    """Returns the nodes that become an owner of some slot with its next move."""
     return {node for lists, _ in document.routes if len(lists) > 1 for node in lists[1] if node not in lists[0]}
 
 
 def can_start(document: Document, node: NodeId) -> bool:
-    """Returns whether `node` can begin to copy slots: some slots are planned to move to the node, and no move to it is in
-    progress.
-    """
+    """Returns whether some slots are planned to move to `node`, and no move to it is under way."""
     phases = {phase for lists, phase in document.routes if _arriving(lists) == node}
     return phases == {PLANNED}
 
 
 def start_copying(document: Document, *nodes: NodeId) -> Document | None:
-    """Returns the next topology document, in which each of `nodes` begins to copy a batch of the slots that are planned to
-    move to it.
-
-    A node is skipped if no slots wait for it, or if its previous batch is unfinished. Returns None if all nodes are skipped.
-    """
+    """Lets each of `nodes` begin to copy its next batch of slots, unless its previous batch is unfinished."""
     builder = _TableBuilder(document)
     return builder.document() if builder.start(nodes) else None
 
 
 def end_copying(document: Document, *nodes: NodeId) -> Document | None:
-    """Returns the next topology document, in which `nodes` have finished copying their new slots, and answer reads for these
-    slots.
-
-    A member that hands such a slot over still gets the slot's writes, until `end_moves`. Returns None if the nodes were
-    copying no slots.
-    """
+    """Lets `nodes` answer the reads of the slots that they have copied. The earlier owners still get the writes."""
 
     def copied(route: Route) -> Route:
         lists, phase = route
@@ -426,27 +349,17 @@ def end_copying(document: Document, *nodes: NodeId) -> Document | None:
 
 
 def end_moves(document: Document, *nodes: NodeId) -> Document | None:
-    """Returns the next topology document, which completes the moves of the slots that `nodes` have copied and already serve.
-
-    The members that have handed these slots over no longer get their writes. `nodes` begin to copy their next batch of slots.
-    Returns None if there is no move to complete.
-    """
+    """Completes the moves of the slots that `nodes` already serve, and lets them begin to copy their next batch."""
     return _next_step(document, partial(_ended, lambda lists: _arriving(lists) in nodes), *nodes)
 
 
 def gives_up(document: Document, node: NodeId) -> bool:
-    """Returns whether `node` is due to give up slots that no other node takes over, because the replication factor is being
-    lowered.
-    """
+    """Returns whether `node` is due to give up slots that no other node takes over, because N is being lowered."""
     return any(phase == PLANNED and _leaves_alone(node, lists) for lists, phase in document.routes)
 
 
 def give_up(document: Document, node: NodeId) -> Document | None:
-    """Returns the next topology document, in which `node` begins to give up slots because the replication factor is being
-    lowered.
-
-    The node no longer counts in the quorums of these slots, but still gets their writes. Returns None if nothing changes.
-    """
+    """Takes the vote from `node` in the slots that it gives up. It still gets their writes."""
 
     def given_up(route: Route) -> Route:
         return Route(route.lists, SWITCHED) if _leaves_alone(node, route.lists) else route
@@ -455,11 +368,7 @@ def give_up(document: Document, node: NodeId) -> Document | None:
 
 
 def end_giving_up(document: Document, node: NodeId) -> Document | None:
-    """Returns the next topology document, in which `node` no longer gets the writes of the slots that it is giving up.
-
-    A node gives slots up when the replication factor is lowered (`give_up`). Propose this document only after the slots'
-    other owners have received all the node's records of these slots. Returns None if nothing changes.
-    """
+    """Ends the writes to `node` in the slots that it gives up. The other owners must have all its records of them by now."""
     return _next_step(document, partial(_ended, partial(_leaves_alone, node)))
 
 
@@ -476,11 +385,8 @@ def _next_step(document: Document, change: Callable[[Route], Route], *starts: No
 
 
 def depart(document: Document, node: NodeId) -> Document | None:
-    """Returns the next topology document, in which `node`, a leaving member that has handed over all its slots, is no member
-    any more.
-
-    The leaving member proposes this document itself. Returns None while the member owns a slot, or while any slot still has
-    to move.
+    """Ends the membership of a leaving node, which proposes this itself. Returns None while it owns a
+    slot, or any has to move.
     """
     builder = _TableBuilder(document)
     if builder.has_moves or document.unplanned or builder.owns(node):
@@ -489,11 +395,9 @@ def depart(document: Document, node: NodeId) -> Document | None:
 
 
 def steps(present: PreferenceList, planned: PreferenceList, host_of: Mapping[NodeId, Machine]) -> list[PreferenceList]:
-    """Returns the preference lists through which a slot goes from `present` to `planned`, changing one owner at a time.
+    """Returns the lists through which a slot goes from `present` to `planned`, changing one owner at a time.
 
-    The last list is `planned`. `host_of` maps each owner to its machine. A new owner preferably replaces a leaving owner on
-    the same machine, or else one in the same rack. So if `present` and `planned` both keep their copies on different machines
-    or racks, the lists in between do too.
+    A new owner preferably replaces one on its machine, or else in its rack. So the lists in between keep the copies apart, too.
     """
     leaving = [owner for owner in present if owner not in planned]
     lists: list[PreferenceList] = []
@@ -515,14 +419,7 @@ def steps(present: PreferenceList, planned: PreferenceList, host_of: Mapping[Nod
 
 
 class _TableBuilder:
-    """A working copy of a topology document's table of slot owners, from which the document of the next epoch is made.
-
-    A slot's *route* is its current list of owners, followed by the lists that it is planned to have. A *move* takes the slot
-    to the next list, and changes one owner. The move is first PLANNED. In the phase COPYING, the new owner copies the data.
-    In the phase SWITCHED, the new owner answers reads, and the earlier owner still gets the writes.
-
-    Many slots share one route. So most changes look at a few hundred routes, and not at each slot.
-    """
+    """A working copy of a document's table. Many slots share a route, so most changes look at only a few hundred routes."""
 
     def __init__(self, document: Document, epoch: int = 0) -> None:
         self._before = document
@@ -547,10 +444,8 @@ class _TableBuilder:
         return {node for lists, _ in self._used if nodes.intersection(lists[0]) for owners in lists for node in owners}
 
     def change(self, change: Callable[[Route], Route]) -> bool:
-        """Replaces each route by `change(route)`. Returns whether any slot has got other current owners, or another phase of
-        its move.
-
-        The table records the next epoch as the time at which such a slot last changed.
+        """Replaces each route by `change(route)`. Returns whether any slot has got other owners or
+        another phase, and touches those.
         """
         routes = list(map(change, self._routes))
         differ = [new.present != old.present for new, old in zip(routes, self._routes, strict=True)]
@@ -559,9 +454,7 @@ class _TableBuilder:
         return any(differ[number] for number in set(self._numbers))
 
     def touch(self, node: NodeId) -> None:
-        """Records the next epoch as the time of the last change for each slot that `node` owns. Call it when the node is
-        removed.
-        """
+        """Marks each slot that `node` owns as changed in the next epoch."""
         self._touch([node in lists[0] for lists, _ in self._routes])
 
     def _touch(self, touched: Sequence[bool]) -> None:
@@ -585,11 +478,7 @@ class _TableBuilder:
         self.change(lambda _: next(following))
 
     def start(self, nodes: Collection[NodeId]) -> bool:
-        """Puts up to SLOTS_AT_ONCE of the PLANNED moves to each of `nodes` into the phase COPYING. Returns whether any move
-        has started.
-
-        It skips a node to which a slot is moving already.
-        """
+        """Begins to copy up to SLOTS_AT_ONCE slots to each of `nodes` that is not busy. Returns whether any move has started."""
         busy = {_arriving(lists) for lists, phase in self._used if phase != PLANNED}
         room = {node: SLOTS_AT_ONCE for node in nodes if node not in busy}
         copied: dict[int, tuple[NodeId, int]] = {}  # by the number of a route: its new owner, and its next number
@@ -606,14 +495,10 @@ class _TableBuilder:
         return bool(slots)
 
     def cancel(self, lost: NodeId | None = None, *, is_removed: bool = False) -> None:
-        """Cancels the moves of all slots, so that each slot keeps its current owners. `lost` is a member that is gone, if
-        any.
+        """Cancels the moves of all slots. `lost` is a member that is gone, if any.
 
-        A SWITCHED move from one node to another goes on, unless its new owner is `lost`. Such a move is completed at once if
-        its earlier owner is `lost` and `is_removed` is set.
-
-        A SWITCHED move that only takes an owner away is cancelled. That owner can count in quorums again, because it has
-        received all writes meanwhile.
+        A SWITCHED move from one node to another goes on, unless its new owner is `lost`. It ends at once if its earlier owner is
+        removed. An owner that was leaving without a successor gets its vote back, because it has received all writes meanwhile.
         """
 
         def cancelled(route: Route) -> Route:
@@ -632,11 +517,8 @@ class _TableBuilder:
         return make_table_of_routes(members, self._routes, self._numbers, self._changed)
 
     def document(self, departed: NodeId | None = None, **changes: Any) -> Document:
-        """Returns the next topology document, with this table and with the field values in `changes`.
-
-        If no slot has to move any more, the document drops the removed members from its list of members. It then also drops
-        `departed`, a member that leaves of its own accord. If no other member is still leaving, it marks the change of
-        membership as finished.
+        """Returns the next document, with this table and these `changes`. If no slot has to move any more, it drops the removed
+        members and the one that has `departed`, and ends the change of the members unless another one still leaves.
         """
         before = self._before
         members = before.members
@@ -661,11 +543,8 @@ class _TableBuilder:
 def _route(
     present: PreferenceList, planned: PreferenceList, members: Mapping[NodeId, Member], former: Container[NodeId]
 ) -> Route:
-    """Returns a slot's *route*: the lists of owners through which the slot goes from `present` to `planned`, one owner at a
-    time.
-
-    The owners change in one data centre after another. Data centres that end up with fewer copies come last (T7). In such a
-    data centre, surplus owners that are in `former`, the removed members, are left out from the start.
+    """Returns a slot's route from `present` to `planned`, in one data centre after another. Those that end up with fewer copies
+    come last (T7), and lose their surplus `former` owners from the start.
     """
     surplus = Counter(members[owner].dc for owner in present)
     surplus.subtract(members[owner].dc for owner in planned)
@@ -688,18 +567,12 @@ def _route(
 
 
 def _arriving(lists: Sequence[PreferenceList]) -> NodeId:
-    """Returns the node that becomes an owner of a slot with the slot's next move, or b"" if there is none.
-
-    `lists` has the slot's current preference list, followed by its planned lists.
-    """
+    """Returns the node that becomes an owner with the next move of a route, or b"" if there is none."""
     return next((node for node in lists[1] if node not in lists[0]), b"") if len(lists) > 1 else b""
 
 
 def _leaves_alone(node: NodeId, lists: Sequence[PreferenceList]) -> bool:
-    """Returns whether a slot's next move takes `node` out of the owners, without putting another node in its place.
-
-    `lists` has the slot's current preference list, followed by its planned lists.
-    """
+    """Returns whether the next move of a route takes `node` out of the owners, without putting another in its place."""
     return len(lists) > 1 and len(lists[1]) < len(lists[0]) and node in lists[0] and node not in lists[1]
 
 
@@ -711,11 +584,8 @@ def _member(document: Document, name: str) -> Member:
 
 
 def _check_copies(document: Document, members: Sequence[Member], buckets: Sequence[BucketRules]) -> None:
-    """Raises ChangeRefused if `members` would be too few in some data centre to keep as many copies of each key as it has
-    now.
-
-    Members with the weight 0 are leaving, and do not count. A data centre may lose all its members, provided that each of the
-    `buckets` is set to keep copies in another data centre.
+    """Raises ChangeRefused if the `members` that stay are too few in some data centre for the copies that it has now. It may lose
+    all its members if each bucket has copies elsewhere.
     """
     left = Counter(member.dc for member in members if member.weight)
     datacenter_of = {member.id: member.dc for member in document.members}

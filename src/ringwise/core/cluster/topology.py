@@ -35,7 +35,7 @@ from ringwise.core.errors import NotReady, Replaced
 
 
 class BySlot[T]:
-    """A value for each hash slot. Many slots refer to the same stored value, so that replacing all values costs little."""
+    """A value for each slot. Many slots refer to the same stored value, so that replacing all values costs little."""
 
     def __init__(self, value: T) -> None:
         self.replace([value], bytes(ALL_SLOTS))
@@ -69,21 +69,13 @@ def _slot_mask(accepted: bytes, numbers: Sequence[int]) -> bytes:
 
 
 def _standing(document: Document) -> object:
-    """Returns the fields of a topology document that affect every slot's `Replicas`, whoever the slot's owners are.
-
-    If two documents give equal results, the `Replicas` objects that were cached for one document are valid for the other.
-    """
+    """Returns the fields that affect every slot's `Replicas`. While they stay equal, cached `Replicas` stay valid."""
     return document.former, document.bootstrapping, bool(document.survivors)
 
 
 class Topology:
-    """The current topology document, unpacked into tables in which a request looks up the owners of a slot.
-
-    The document is the cluster's agreed configuration, and its *epoch* rises with each change. Its *format* is a version
-    number, which says what features nodes may use. `sets` lists the distinct `Replicas`: the sets of nodes that store a slot,
-    each with its rules for counting votes in a quorum. A *local* consistency level counts only the owners in one data centre.
-
-    The tables are changed in place, so references to them stay valid.
+    """The tables in which a request looks up the owners of a slot. They are changed in place, so
+    references to them stay valid.
     """
 
     def __init__(self) -> None:
@@ -122,20 +114,13 @@ class Topology:
         self._set_sizes: dict[range, Counter[int]] = {}
 
     def set_sizes(self, slots: range) -> Counter[int]:
-        """Counts how many of these slots are stored by each entry of `sets`, and returns the counts by the entry's index.
-
-        The result is cached, so the caller must not change it.
-        """
+        """Returns how many of these slots each entry of `sets` stores. The result is cached, so the caller must not change it."""
         if slots not in self._set_sizes:
             self._set_sizes[slots] = Counter(self.owner_set[slots.start : slots.stop])
         return self._set_sizes[slots]
 
     def in_scope(self, number: int, scope: int) -> Replicas:
-        """Returns the replicas `sets[number]`, with votes only for the nodes that count in a consistency level's scope (R10).
-
-        The scope is EVERYWHERE, LOCAL (one data centre), EACH (a majority in every data centre), or NEAR (a majority of all
-        that meets each majority in this data centre).
-        """
+        """Returns the replicas `sets[number]`, with votes only for the nodes that count in a level's scope (R10)."""
         replicas = self.sets[number]
         if scope == EVERYWHERE or not self.spans_datacenters:
             return replicas
@@ -157,11 +142,8 @@ class Topology:
         return scope == EACH or self.in_scope(self.owner_set[slot], scope).near is not None
 
     def reachable(self, number: int, scope: int, is_up: Callable[[NodeId], bool]) -> Replicas:
-        """Returns the replicas `sets[number]`, with votes only for the nodes that count for a sloppy quorum (R10).
-
-        `scope` says which data centres the consistency level counts. The result is normally that of `in_scope(number,
-        scope)`. It differs only for a local level, when this node's data centre has no owner. `in_scope` then picks another
-        data centre. If all owners there are down, this method picks the first data centre by name in which an owner is up.
+        """Returns the replicas for a sloppy quorum (R10). They are those of `in_scope`, unless that has chosen another data
+        centre whose owners are all down. Then it takes the first data centre in which an owner is up.
         """
         replicas = self.in_scope(number, scope)
         if replicas.datacenter in (None, self.datacenter) or any(map(is_up, replicas.serving)):
@@ -173,19 +155,13 @@ class Topology:
         return [self.part(replicas, name) for name in sorted({self.datacenter_of[owner] for owner in replicas.owners})]
 
     def may_be_alone(self, slot: int, nodes: Collection[NodeId]) -> bool:
-        """Returns whether these nodes are a majority of the slot's owners in some data centre.
-
-        They could then have acknowledged a write that no other node has.
-        """
+        """Returns whether these nodes are a majority in some data centre, and so may have a write that no other owner has."""
         scope = self.in_scope(self.owner_set[slot], EACH)
         return any(part.is_majority(nodes) for part in scope.groups)
 
     def part(self, replicas: Replicas, datacenter: str) -> Replicas:
-        """Returns a copy of `replicas` in which only the nodes in `datacenter` have votes.
-
-        The other nodes are listed in the copy's field `distant`, and still get the writes. A slot never moves directly from a
-        node in one data centre to a node in another (T7). So the two nodes of a move are both inside `datacenter`, or both
-        outside.
+        """Returns `replicas` with votes only for the nodes in `datacenter`. The partners of a move are
+        never in two of them (T7).
         """
         here = {node for node in replicas.writers if self.datacenter_of[node] == datacenter}
         return Replicas(
@@ -200,10 +176,8 @@ class Topology:
         )
 
     def _local_datacenter(self, owners: PreferenceList) -> str:
-        """Returns the data centre that a local consistency level uses for a slot with these owners.
-
-        That is this node's data centre, if one of the owners is there. Otherwise it is the owners' data centre with the first
-        name in sort order, so that all nodes of this node's data centre make the same choice.
+        """Returns the data centre that local levels use: this one if it has an owner, and else the
+        first by name, as all nodes agree.
         """
         names = {self.datacenter_of[owner] for owner in owners}
         return self.datacenter if self.datacenter in names else min(names, default="")
@@ -218,9 +192,7 @@ class Topology:
         return slots[0] if epoch >= self.changed_max else max(slots, key=self.changed.__getitem__)
 
     def stores(self, node: NodeId, slot: int) -> bool:
-        """Returns whether the node gets the writes of this slot: as an owner, or because the slot is moving to or from the
-        node.
-        """
+        """Returns whether the node gets the writes of this slot, as an owner or during a move."""
         return node in self.sets[self.owner_set[slot]].writers
 
     def slots_where(self, chosen: Callable[[Replicas], bool]) -> bytes:
@@ -228,10 +200,8 @@ class Topology:
         return _slot_mask(bytes(map(chosen, self.sets)), self.owner_set)
 
     def current_member(self, node: NodeId) -> NodeId | None:
-        """Returns the id of the member that now has the place of `node`, or None if no member has.
-
-        That is `node` itself if it is still a member, or else the node that has replaced it after the loss of its data. A
-        member that has left or was removed has no replacement, even if a newcomer reuses its name.
+        """Returns `node` if it is a member, or the member that has replaced it. One that has left or was removed has no
+        replacement, even if a newcomer has its name.
         """
         if node in self.members or node not in self.former:
             return node if node in self.members else None
@@ -246,10 +216,8 @@ class Topology:
         return self.members[node].name if node in self.members else node.hex()
 
     def check_member(self, node: NodeId) -> None:
-        """Checks that the node may serve requests.
-
-        Raises NotReady before the first topology document and during a restore (S8), and Replaced if the node is a former
-        member (T4).
+        """Raises NotReady before the first document and during a restore (S8), and Replaced if the node
+        is a former member (T4).
         """
         if not self.epoch:
             raise NotReady("this node is in no cluster yet")
@@ -260,17 +228,14 @@ class Topology:
             raise Replaced(former.story)
 
     def allows(self, feature: Format) -> bool:
-        """Returns whether all members know the feature, so that it may be used (T6). Without a topology document, it returns
-        False.
-        """
+        """Returns whether all members know the feature, so that it may be used (T6)."""
         return self.format >= feature
 
     def older_members(self, document: Document, needed: int) -> list[str]:
-        """Returns the names of the members in `document` that may be unable to read the format `needed` (T6).
+        """Returns the names of the members that may be unable to read the format `needed` (T6), or still have to prove a password
+        for it.
 
-        Members report their newest format when they connect. A member that has not connected since this node started is
-        assumed to read the current document's format and that of the previous release, but no newer format. The format that
-        demands passwords of all peers also waits for the members that are `unproved`.
+        A member that has not connected since this node started is taken to read only the present format and FORMAT_BEFORE.
         """
         known = max(self.format, FORMAT_BEFORE)
         members = [member for member in document.members if member.id not in document.former_ids]
@@ -278,9 +243,8 @@ class Topology:
         return [each.name for each in members if self.formats.get(each.id, known) < needed or each.id in unproved]
 
     def install(self, document: Document) -> bool:
-        """Makes a decided document the current one, and rebuilds all tables from it.
-
-        Returns False, and changes nothing, if the document is not newer or belongs to another cluster.
+        """Rebuilds all tables from a decided document. Returns False instead if it is not newer, or
+        belongs to another cluster.
         """
         if self.document is not None and (document.cluster != self.document.cluster or document.epoch <= self.epoch):
             return False
@@ -339,14 +303,9 @@ class Topology:
         self.nearest.derive(self.serving, cache(self.nearest_first) if self.distances else None)
 
     def _distances(self, document: Document) -> dict[NodeId, int]:
-        """Returns a number for each other member, which is the lower the more this node prefers to send requests to that
-        member.
+        """Ranks the other members by machine and rack, or returns {} if all in this data centre are equally near.
 
-        Members on the same machine come first, then those in the same rack, and then the others. A member that has been
-        answering slowly comes behind the other members of this data centre. It still comes before all members of other data
-        centres, because those may not act in its place (R12).
-
-        Returns {} if all other members of this data centre would get the same number.
+        A slow member comes behind the others here, but before those of other data centres, which may not act in its place (R12).
         """
         machines = {member.id: machine_of(member) for member in document.members}
         own = machines.pop(self.me, None)
@@ -357,12 +316,8 @@ class Topology:
         return distances if len({far for node, far in distances.items() if node not in self.distant}) > 1 else {}
 
     def nearest_first(self, owners: PreferenceList) -> PreferenceList:
-        """Returns the owners sorted by their distance from this node: same machine, same rack, and then the others (R1).
-
-        Owners that have been answering slowly come behind the other owners of their data centre.
-
-        If this node is one of the owners, the order stays as it is. The reason is that an owner forwards an operation only
-        when the first owner of the preference list has to handle it, so distance does not matter.
+        """Sorts the owners by their distance from this node (R1). If this node is an owner, the order stays, because it then
+        forwards only what the first owner has to handle.
         """
         if not self.distances or self.me in owners:
             return owners
@@ -381,11 +336,7 @@ class Topology:
         return Replicas(owners, self._serving(owners), filling=filling, removed=removed)
 
     def _kind(self, route: Route) -> tuple[PreferenceList, Replicas]:
-        """Returns the preference list and the `Replicas` that apply now to a slot. `route` has the slot's current and planned
-        owners.
-
-        While the slot moves between two nodes, the preference list has only one of them, and the `Replicas` have both.
-        """
+        """Returns the present preference list and `Replicas` of a route. During a move, only the latter have both partners."""
         lists, phase = route
         present = lists[0]
         if phase == PLANNED:

@@ -12,10 +12,8 @@ RULES_BYTES_MAX = 256 * 1024  # together. Every change of the topology carries t
 
 
 def with_users(document: Document, rules: Mapping[bytes, tuple[bytes, ...] | None]) -> Document | None:
-    """Returns the next topology document, in which each named ACL user has the given rules, or is deleted if its rules are
-    None.
-
-    Returns None if nothing changes. Raises ChangeRefused if there would be too many users or rules.
+    """Gives each named user its rules, or deletes it for None. Returns None if nothing changes, and
+    refuses too many users or rules.
     """
     users = document.users_by_name.copy()
     for name, each in rules.items():

@@ -16,14 +16,11 @@ VOTERS_MAX = 7  # three may be down; more voters would only make every change sl
 
 
 def choose_voters(members: Sequence[Member], voters: Sequence[NodeId]) -> list[NodeId]:
-    """Returns the ids of the *voters*, the members that will decide on the next topology change by Paxos.
+    """Returns the next voters, spread evenly over data centres, racks and machines. The present `voters` stay as far as that
+    allows.
 
-    The voters are spread evenly over data centres, racks and machines, so that one failure costs few votes. The current
-    `voters` stay as far as that allows.
-
-    The number of voters is odd, because one more voter would enlarge the majority without tolerating another failure. The
-    number is at most seven. It is lower if fewer voters tolerate more failed machines: five machines get five voters, however
-    many members they run.
+    Their number is odd, because one more would enlarge the majority without tolerating another failure. It is below seven if
+    fewer tolerate more failed machines: five machines get five voters, however many members they run.
     """
     seats = {node: seat for seat, node in enumerate(voters)}
     candidates = sorted(members, key=lambda member: seats.get(member.id, len(seats)))

@@ -25,12 +25,7 @@ REVIEW_MS = 250.0
 
 
 class Audience:
-    """Switches key events (Redis's keyspace notifications) on for the buckets that may have a subscriber, and off for the
-    others.
-
-    It sets `has_events` of each bucket, and calls `changed` after each switch. The *broker* is the part of the node that
-    handles publish and subscribe. This class can hold the broker, which then sends nothing.
-    """
+    """Sets `has_events` of each bucket, and calls `changed` after each switch."""
 
     def __init__(
         self, shared: SharedState, broker: Broker, forwarding: Forwarding, updates: Updates, changed: Callable[[], None]
@@ -66,10 +61,8 @@ class Audience:
             self._end([bucket for bucket in self._buckets if bucket.has_events])
 
     def _add_heard(self) -> None:
-        """Switches key events on for each bucket that may now have a subscriber.
-
-        Writes that began before the switch publish no events. So if a subscriber is known, the broker is held until those
-        writes have finished. Otherwise a subscriber could get its confirmation, and then miss a change.
+        """Switches events on for each bucket that may now have a subscriber, and holds the broker until
+        earlier writes have ended.
         """
         silent = [each for each in self._buckets if not each.has_events or each in self.ending] if self._is_set else []
         if not (heard := [bucket for bucket in silent if self._broker.may_hear(bucket.label)]):
@@ -86,11 +79,8 @@ class Audience:
         self._changed()
 
     def _wait_for_changes(self) -> Iterator[bool]:
-        """Yields True for as long as writes that began before the first iteration, or work that those writes cause, may be
-        under way.
-
-        It gives up after half a request timeout. The broker is held during the wait, and peers would soon stop waiting for
-        this node's answers.
+        """Yields True while earlier writes, or work that they cause, may be under way. It gives up after half a request timeout,
+        because the broker is held meanwhile, and peers would soon stop waiting for it.
         """
         since_ms = self._now.now_ms
         for _ in range(GENERATIONS):
@@ -108,11 +98,8 @@ class Audience:
         return SOON if is_held else inf
 
     def _review(self) -> float:
-        """Switches key events off for the buckets that have had no possible subscriber for LINGER_MS plus a request timeout.
-        Returns when to run next.
-
-        A bucket keeps its events for longer while this node is forwarding operations on keys that it owns in that bucket. The
-        method examines every bucket, so it runs at most every REVIEW_MS, and not after each change of the subscriptions.
+        """Switches events off for the buckets that nobody has heard for a while. Returns when to run again. It examines every
+        bucket, so it runs at most every REVIEW_MS.
         """
         if not self._is_set:
             return inf

@@ -46,10 +46,7 @@ Publish: TypeAlias = Callable[[Bucket, Expiry, bool], None]  # the flag says whe
 
 
 def bucket_of(shared: SharedState, row_key: bytes) -> Bucket | None:
-    """Returns the bucket to which a stored key belongs. `row_key` is the key with its bucket's prefix.
-
-    Returns None if the bucket was flushed or dropped after that prefix was made.
-    """
+    """Returns the bucket of a row key, or None if that was flushed or dropped since."""
     buckets = shared.buckets
     return (
         buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES])) if row_key[:BUCKET_BYTES] in buckets.live else None
@@ -57,14 +54,9 @@ def bucket_of(shared: SharedState, row_key: bytes) -> Bucket | None:
 
 
 class ExpiryEvents:
-    """Decides whether and when this node publishes events for the expired keys and fields that it finds.
+    """Publishes or keeps the expiries that this node finds. It exists only while their events are on.
 
-    The object exists only while expiry events are on. Every owner of a key finds its expiry, and the first live owner
-    publishes it. The other owners *keep* the expiry, which means that they remember it for a while. If the first owner has
-    lately been down, they confirm the expiry by a quorum read, and publish it, too.
-
-    `restarted_ms` is the wall time of this node's start if expiry events were already on then, and otherwise 0. The `timer`
-    calls `go_on`.
+    `restarted_ms` is the wall time of this node's start if they were on then, and otherwise 0. The `timer` calls `go_on`.
     """
 
     def __init__(
@@ -98,9 +90,7 @@ class ExpiryEvents:
             self.known.begin(restarted_ms - KEPT_MS)
 
     def go_on(self) -> float:
-        """Records which nodes are down, and starts a confirming read for each kept expiry that now needs one. Returns when to
-        run next.
-        """
+        """Records which nodes are down, and starts the reads that are due. Returns when to run again."""
         were_down = self._down
         self._down = [each for each in self._topology.members if not self._peers.is_up(each)]
         self.away_ms.update(dict.fromkeys(were_down + self._down, self._now.wall_ms))
@@ -111,9 +101,7 @@ class ExpiryEvents:
         return min([self._now.now_ms + FOUND_WITHIN_MS if self._down else inf, *due_ms])
 
     def _delay_ms(self, owner: NodeId) -> float:
-        """Returns for how many milliseconds this node keeps an expiry that `owner` should publish, before it confirms or
-        forgets that expiry.
-        """
+        """Returns how long this node keeps an expiry that `owner` should publish, before it confirms or forgets it."""
         return OWN_DELAY_MS if owner == self._peers.me else DELAY_MS if self._was_away(owner) else KEPT_MS
 
     def _was_away(self, member: NodeId) -> bool:
@@ -127,13 +115,8 @@ class ExpiryEvents:
         self.known.forget(done_ms, self._now.wall_ms)
 
     def note(self, expiry: Expiry) -> None:
-        """Publishes or keeps the expiry of a key, or of its fields, that this node has found in its own copy.
-
-        If this node is the first live owner, it usually publishes at once. It keeps the expiry instead if it has lately been
-        down, or if a running update or script may still extend the key's life. Any other owner keeps the expiry, too.
-
-        The expiry is ignored if it was handled before, if its bucket had no events at that time, or if this node does not own
-        the key.
+        """Publishes a new expiry if this node is the key's first live owner, and otherwise keeps it. The first owner keeps it,
+        too, if it has lately been down, or if a running step may still extend the key's life.
         """
         me = self._peers.me
         owners = self._topology.serving[slot_of_row(expiry.row_key)]
@@ -156,11 +139,8 @@ class ExpiryEvents:
         return self._was_away(self._peers.me) or self._reads.may_be_in_step(bucket, key_of(expiry.row_key))
 
     def note_before_change(self, expiry: Expiry, publish: Publish) -> None:
-        """Hands an expiry to `publish` at once, because this node is about to replace the expired record. Afterwards no owner
-        could find or confirm the expiry.
-
-        Nothing is published if this node is already done with the expiry, or if the expiry lies well before this node's
-        start.
+        """Hands a new expiry to `publish` at once, because a change is about to replace the record by
+        which owners could find it.
         """
         # Other owners have found an older one, unless this node has missed a change that put it off.
         is_recent = expiry.ends_ms > self._restarted_ms - FOUND_WITHIN_MS
@@ -177,9 +157,8 @@ class ExpiryEvents:
         self._timer.after(OWN_DELAY_MS)
 
     def _take_due(self) -> list[Expiry]:
-        """Removes the kept expiries whose delay has passed, and returns those that this node has to confirm by a read.
-
-        The expiries of other owners that have stayed up are forgotten, because those owners have published them.
+        """Removes the kept expiries that are due, and returns those to confirm. An owner that has
+        stayed up has published its own.
         """
         due: list[Expiry] = []
         for owner, kept in self._kept.items():
@@ -201,11 +180,8 @@ class ExpiryEvents:
             self._reading.pop(expiry, None)
 
     def _judge(self, expiry: Expiry, record: bytes | None) -> None:
-        """Publishes a kept expiry if `record`, the result of a quorum read, confirms it.
-
-        An empty record also confirms the expiry, because the key was then garbage-collected or evicted. None means that the
-        read has failed, and the read is repeated later. If reads fail for KEPT_MS, this node trusts its own copy, and
-        publishes the expiry.
+        """Publishes a kept expiry if the record that was read confirms it, or is gone. After a failed read (None), it reads
+        again, but trusts its own copy once reads have failed for KEPT_MS.
         """
         if self._reading.pop(expiry, None) is None or not (bucket := bucket_of(self._shared, expiry.row_key)):
             return

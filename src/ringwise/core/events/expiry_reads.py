@@ -42,12 +42,6 @@ class _Reader(Sink):
 
 
 class ExpiryReads:
-    """Makes the reads that confirm the expiry of a key before its event is published.
-
-    A *step* is one update or script that runs under a lease on the key. It judges expiry by the time at which it began, so it
-    may still extend the life of a key that has expired since. A read therefore has to wait for such a step.
-    """
-
     def __init__(self, shared: SharedState, reads: ReadCoordinator, updates: Updates, granter: Granter) -> None:
         self._shared = shared
         self._peers = shared.peers
@@ -57,10 +51,8 @@ class ExpiryReads:
         self._leased = granter.names
 
     def may_be_in_step(self, bucket: Bucket, key: bytes) -> bool:
-        """Returns whether a step on the key may be under way.
-
-        That is so if this node has granted a lease that covers the key, or if a node has just reported a long step in the
-        key's hash slot (B6).
+        """Returns whether this node has granted a lease that covers the key, or has just heard of a
+        long step in its slot (B6).
         """
         busy_ms = self._shared.long_steps.since_ms(bucket.slot_of(key), -inf)
         return (
@@ -68,10 +60,7 @@ class ExpiryReads:
         )
 
     def read(self, bucket: Bucket, key: bytes, then: Then) -> None:
-        """Reads the key from a majority of its owners, after any step that may be under way on the key.
-
-        `then` gets the record, or None if the read has failed.
-        """
+        """Reads the key from a majority of its owners, after any step that may be under way on it."""
         if self.may_be_in_step(bucket, key):
             self._updates.run(key, Step(READ_LATEST), STRONG, _Reader(then), 0, bucket)
         else:

@@ -12,8 +12,6 @@ LATE_MS = LINGER_MS + 5_000  # the expiry index may have a key so long after its
 
 
 class KnownExpiries:
-    """Remembers the expiries of keys that this node has found lately, so that the node reports each expiry only once."""
-
     def __init__(self) -> None:
         self._old_ms = NEVER  # expiries up to this time are no news
         # In two generations: when each key ended, by row key.
@@ -22,18 +20,15 @@ class KnownExpiries:
         self._generation_ms = 0  # when the present one began
 
     def begin(self, wall_ms: int) -> None:
-        """Makes expiries from `wall_ms` on count as new, unless a start time is set already.
-
-        Earlier expiries are not reported, because keyspace notifications were off then, or this node was not running.
+        """Makes expiries count from `wall_ms` on, unless they count already. Before that, events were
+        off, or the node was down.
         """
         if self._old_ms == NEVER:
             self._old_ms = wall_ms - 1
 
     def add(self, row_key: bytes, ends_ms: int, of_fields: bool = False) -> bool:
-        """Remembers that a key has expired at `ends_ms`. Returns whether that expiry is new, and recent enough to report.
-
-        With `of_fields`, only some fields of a hash have expired. Such an expiry is new only if it is later than all
-        remembered expiries of that hash.
+        """Remembers an expiry, and returns whether it is news. One `of_fields` has to be later than all
+        known ones of its hash.
         """
         known = self._known.get(row_key, 0), self._known_before.get(row_key, 0)
         is_news = ends_ms > self._old_ms and (ends_ms > max(known) if of_fields else ends_ms not in known)
@@ -42,10 +37,7 @@ class KnownExpiries:
         return is_news
 
     def forget(self, done_ms: int, wall_ms: int) -> None:
-        """Forgets old expiries. The caller states that the store has found all expiries up to the time `done_ms`.
-
-        From now on, an expiry that lies LATE_MS or more before `done_ms` does not count as new.
-        """
+        """Forgets old expiries, now that the store has found all up to `done_ms`."""
         self._old_ms = max(self._old_ms, done_ms - LATE_MS)
         if self._old_ms >= self._generation_ms:
             self._known_before = self._known

@@ -37,12 +37,8 @@ _EXPIRY_LETTERS = frozenset(letter for events in _OF_EXPIRY.values() for letter,
 
 
 class Announcement(Sink):
-    """Collects the keyspace notifications (*events*) of one change. `publisher` publishes them once the change is
-    acknowledged.
-
-    A change is a plain write or a *step*, which is a read-modify-write, a MULTI or a script. The announcement also receives
-    the change's outcome, and passes the outcome on to the callbacks in `sink`. `is_write` means that the client has sent a
-    plain write. The announcement then reports success by `sink.stored`, even if the write had to run as a step.
+    """The events of one change. It is also the change's sink, and passes the outcome on to `sink`. With `is_write`, the client
+    has sent a plain write, so success is reported by `stored` even if the write ran as a step.
     """
 
     def __init__(self, publisher: KeyEvents, bucket: Bucket, sink: Sink, is_write: bool = False) -> None:
@@ -62,10 +58,7 @@ class Announcement(Sink):
     # -- while it runs
 
     def begin(self) -> None:
-        """Starts a new attempt of the change, which may be tried several times.
-
-        Discards the events of any earlier attempt, and moves this announcement to the end of the publisher's queue.
-        """
+        """Starts a new run of the change: discards the events of earlier runs, and moves to the end of the queue."""
         self.events = []
         self._found = set()
         if self.found_expiries:
@@ -73,15 +66,11 @@ class Announcement(Sink):
         self._publisher.enqueue(self)
 
     def finds_absent(self, key: bytes, record: bytes) -> None:
-        """Notes that a change has found the key absent. If the key's record has expired, that expiry is published before the
-        change's events.
-        """
+        """Notes that the change has found the key absent. If it has expired, that is published first."""
         self._finds_expiry(key, record, NEVER)
 
     def finds_present(self, key: bytes, record: bytes, wall_ms: int) -> None:
-        """Notes that a change has found the key present. If fields of its hash have expired, that expiry is published before
-        the change's events.
-        """
+        """Notes that the change has found the key present. If fields of its hash have expired, that is published first."""
         if expiring_hash(record) is not None:
             self._finds_expiry(key, record, wall_ms)
 
@@ -102,8 +91,8 @@ class Announcement(Sink):
         self.events += [(key, event) for event in events]
 
     def leaves(self, key: bytes, after: Look | None, wall_ms: int) -> None:
-        """Adds the event `expired` if a change has left the key with an expiry in the past. Call it after adding the change's
-        own events.
+        """Adds `expired` if the change has left the key with an expiry in the past. Call it after
+        adding the change's own events.
         """
         if after is not None and 0 < after.expiry_ms <= wall_ms and (expiries := self._publisher.expiries):
             expiries.known.add(self.bucket.row_key(key), after.expiry_ms)
@@ -157,11 +146,7 @@ class Announcement(Sink):
 
 
 class KeyEvents:
-    """Queues the keyspace notifications (*key events*) of the changes that this node coordinates. Publishes the events in
-    order, once their changes are acknowledged.
-
-    The queue has one `Announcement` for each change, which holds that change's events.
-    """
+    """The queue of announcements, one for each change that this node coordinates."""
 
     def __init__(self, shared: SharedState, broker: Broker, reads: ExpiryReads, started_ms: int) -> None:
         self._shared = shared
@@ -220,19 +205,13 @@ class KeyEvents:
         return self.expiries.go_on() if self.expiries and self._topology.formed and not self._is_leaving else inf
 
     def note_away(self, member: NodeId) -> None:
-        """Notes that a member was paused, or that the link to it has broken.
-
-        That member may have missed writes. So other owners also confirm and publish the expiries that it would normally
-        publish.
-        """
+        """Notes that a member was paused or has lost its link. It may have missed writes, so others publish its expiries, too."""
         if self.expiries is not None:
             self.expiries.away_ms[member] = self._now.wall_ms
             self._expiry_timer.wake()
 
     def leave(self) -> None:
-        """Stops publishing the expiries that this node finds, because the node is shutting down. The other owners of the
-        expired keys publish those expiries instead.
-        """
+        """Leaves the expiries that this node finds to the other owners, because it is shutting down."""
         self._is_leaving = True
 
     # -- the queue
@@ -268,9 +247,7 @@ class KeyEvents:
         self._note_due()
 
     def tell(self, bucket: Bucket, key: bytes, event: Event) -> None:
-        """Queues an event that needs no acknowledgement, such as an eviction, for publishing. It does nothing if the bucket
-        has no key events.
-        """
+        """Queues an event that needs no acknowledgement, such as an eviction, if the bucket has key events."""
         if not bucket.has_events:
             return
         announcement = Announcement(self, bucket, NULL_SINK)
@@ -284,9 +261,7 @@ class KeyEvents:
             self._send_ready()
 
     def _send_ready(self) -> None:
-        """Publishes the acknowledged announcements in the queue, except those that share a key with an earlier announcement
-        that still waits.
-        """
+        """Publishes the acknowledged announcements, except those that share a key with an earlier one that still waits."""
         held_up: set[tuple[int, bytes]] = set()  # keys, with the numbers of their buckets
         moves: dict[bytes, Announcement] = {}  # that wait, by key
         for announcement in list(self.queue):
@@ -339,10 +314,8 @@ class KeyEvents:
         return any(self._receivers(channel) for name in names for channel, _ in self._messages(label, key, name))
 
     def primaries(self, slot: int, absent: Container[NodeId] = ()) -> list[NodeId]:
-        """Returns the slot's primary in each data centre. The primary is the owner to which Redis Cluster clients send their
-        commands for the slot (server/connection/cluster_map.py).
-
-        Owners that are down or among `absent` are chosen last.
+        """Returns the owner that clients in cluster mode use for the slot in each data centre. Down or
+        `absent` ones come last.
         """
         members = self._topology.members
         is_up = self._peers.is_up
@@ -360,11 +333,10 @@ class KeyEvents:
         self.acknowledge(self.announcement_of(bucket, expiry, is_late))
 
     def announcement_of(self, bucket: Bucket, expiry: Expiry, is_late: bool) -> Announcement:
-        """Returns the events of an expiry. `is_late` means that this node has first waited for a confirmation of the expiry.
-        The events then carry their age.
+        """Returns the events of an expiry. If it `is_late`, because it had to be confirmed, they carry their age.
 
-        Each event names the primary of the key's slot, because only that node delivers it to Redis Cluster clients. A node
-        that has been away since the expiry had no subscribers at that time, so another owner is preferred as the primary.
+        Only the primary delivers them to clients in cluster mode. A node that has been away since the expiry had no subscribers
+        then, so another owner is preferred.
         """
         key = key_of(expiry.row_key)
         away_ms = self.expiries.away_ms if self.expiries else {}
@@ -377,11 +349,7 @@ class KeyEvents:
         return announcement
 
     def _note_vanished(self) -> None:
-        """Queues events for the records that the store has dropped without a client's command.
-
-        A record whose expiry time has passed is reported as expired. Any other record is reported as `evicted`, but only if
-        this node is the first live owner of its key.
-        """
+        """Queues events for the records that the store has dropped: as expired, or at their first live owner as evicted."""
         vanished = self._shared.vanished
         self._shared.vanished = []
         for row_key, record in vanished:

@@ -61,13 +61,7 @@ class _AnnouncedOperation(Step, kw_only=True):
 
 
 class EventRoutes:
-    """Fills `routes` with the functions through which this node runs changes. A change is a plain write or a *step*, which is
-    a read-modify-write, a MULTI or a script.
-
-    While keyspace notifications (*events*) are on, these functions forward each change to the first live owner of its key. So
-    a single node publishes the key's events, in order. A *group* is the keys with one hash tag, or all keys of a bucket that
-    is configured as one group.
-    """
+    """Fills `routes` with the functions through which this node runs writes and steps."""
 
     def __init__(
         self,
@@ -112,11 +106,10 @@ class EventRoutes:
     # -- at the node of the client
 
     def _is_for_another(self, key: bytes, bucket: Bucket, is_wide: bool = False) -> bool:
-        """Returns whether a change of the key should be forwarded, because another node is the key's first live owner.
+        """Returns whether a change should be forwarded, because another node is the key's first live owner.
 
-        Returns False if the forwarded change would overtake an earlier change that waits at this node. Also returns False if
-        the bucket's events are about to be switched off, unless an earlier change of the key is still being forwarded. With
-        `is_wide`, the change may use any key of the key's group, so a forwarded change of any of those keys counts.
+        While the bucket's events are ending, it only follows earlier forwarded changes of the key, or with `is_wide` of its
+        group.
         """
         if bucket in self._audience.ending:
             is_busy = self._order.is_group_busy if is_wide else self._order.is_busy
@@ -153,11 +146,8 @@ class EventRoutes:
             self._forwarding.send(forwarded, slot, sink, index)
 
     def _is_unheard(self, key: bytes, write: Write, bucket: Bucket) -> bool:
-        """Returns whether this node may coordinate a write without forwarding it. That is so if this node owns the key, and
-        no subscriber would get the write's events.
-
-        Returns False if the key's record has expired or is not in memory, because the write may then cause an `expired`
-        event, too. Also returns False in a bucket whose keys all form one group.
+        """Returns whether this node owns the key, and nobody would hear the write's events, so that it need not be forwarded. A
+        record that has expired or is not in memory may cause an `expired` event, too.
         """
         slot = bucket.slot_of(key)
         if bucket.grouped or self._peers.me not in self._topology.serving[slot]:
@@ -186,23 +176,15 @@ class EventRoutes:
             self._run_here(key, step, level, sink, index, bucket)
 
     def _follows_forwarded(self, key: bytes, bucket: Bucket, again: Callable[[], None]) -> bool:
-        """Delays a change that could overtake operations which this node has forwarded for the same key. Returns whether the
-        change was delayed. If so, `again` is called later to retry it.
-
-        A change is delayed only if the key's first owner is down, and forwarded operations are still under way. Nothing is
-        delayed in a bucket whose keys all form one group, because there the client's connection delays its own later commands
-        (R19).
+        """Returns True, and calls `again` later, if a change could overtake those that were forwarded to a first owner that is
+        now down. In a grouped bucket, the client's connection sees to that (R19).
         """
         owners = self._topology.local[bucket.slot_of(key)]
         has_taken_over = bool(owners) and not self._peers.is_up(owners[0])
         return has_taken_over and not bucket.grouped and self._order.holds_back(key, bucket, again)
 
     def _earlier_load_in_group(self, key: bytes, bucket: Bucket) -> bytes:
-        """Returns the row key of a record in the key's group that is still being loaded from disk, or b"" if there is none.
-
-        Only loads from before events were switched on count. An earlier change may be waiting for such a load, and must not
-        be overtaken (B1).
-        """
+        """Returns a row key of the key's group whose load began before events were on, or b"". A change may wait for it (B1)."""
         if not self._loader.has_pending(last := self._audience.last_load):
             return b""
         row_keys = (each for each in self._loader.rows(last) if each.startswith(bucket.prefix))
@@ -274,12 +256,7 @@ class EventRoutes:
 
 
 def _announced(key: bytes, step: Step, announcement: Announcement) -> Step:
-    """Returns a version of `step` that also records its keyspace notifications in `announcement`.
-
-    A step is a read-modify-write, a MULTI or a script. A step that runs Redis commands can record its notifications itself,
-    so it is only given the announcement (server/commands/key_events.py). A step that causes no notifications is returned
-    unchanged.
-    """
+    """Returns a version of `step` that records its events in `announcement`. Commands do that by themselves."""
     if step.name == COMMANDS:
         return structs.replace(step, announcement=announcement)
     if isinstance(step, StepWithReceipt):

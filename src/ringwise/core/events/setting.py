@@ -20,18 +20,14 @@ def normalized(text: str) -> str | None:
 
 
 def published_by(document: Document | None) -> frozenset[str]:
-    """Returns the letters of `notify-keyspace-events` in the topology document. The set is empty if they select no event or
-    no channel.
-    """
+    """Returns the letters of the document's setting, or none if they select no event or no channel."""
     letters = letters_in(document.key_events if document else "")
     channels = {BY_KEY, BY_EVENT}
     return letters if letters & channels and letters - channels else frozenset()
 
 
 def with_key_events(document: Document, setting: str) -> Document | None:
-    """Returns the next topology document, with this value of `notify-keyspace-events`, or None if the document already has
-    that value.
-    """
+    """Returns the next document, with this setting, or None if the document has it already."""
     if document.key_events == setting:
         return None
     return document.successor(key_events=setting)

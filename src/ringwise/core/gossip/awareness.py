@@ -7,7 +7,7 @@ probes are multiplied by score + 1.
 
 
 class Awareness:
-    """Keeps a score of this node's own health, from 0 (healthy) to `score_max`, as in the Lifeguard extension of SWIM."""
+    """The score of this node's own health, from 0 (healthy) to `score_max`."""
 
     def __init__(self, score_max: int) -> None:
         self.score = 0
@@ -20,5 +20,4 @@ class Awareness:
         self.score = max(0, self.score - 1)
 
     def scaled(self, milliseconds: float) -> float:
-        """Returns a timeout or interval multiplied by score + 1, so that an unhealthy node waits longer."""
         return milliseconds * (self.score + 1)

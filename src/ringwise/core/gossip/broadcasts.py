@@ -26,8 +26,6 @@ class _Broadcast(msgspec.Struct):
 
 
 class Broadcasts:
-    """The queue of updates about members that this node still has to gossip, with at most one for each member."""
-
     def __init__(self) -> None:
         self._queue: dict[NodeId, _Broadcast] = {}
         self._count = 0
@@ -46,9 +44,8 @@ class Broadcasts:
         self._queue.clear()
 
     def take(self, room_bytes: int, transmissions: int) -> list[Update]:
-        """Returns the least often sent updates that fit into `room_bytes`, and counts them as sent.
-
-        An update leaves the queue once it has been sent `transmissions` times.
+        """Returns the least often sent updates that fit into `room_bytes`. Each leaves the queue after
+        so many `transmissions`.
         """
         updates: list[Update] = []
         for broadcast in heapq.nsmallest(room_bytes // _UPDATE_BYTES_MIN, self._queue.values()):

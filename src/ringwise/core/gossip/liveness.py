@@ -26,8 +26,6 @@ DATAGRAMS_MAX = 4_096  # So many datagrams may wait to be sent. Further datagram
 
 
 class Liveness:
-    """Runs the SWIM membership protocol in a node: it passes packets in and out, and tells the node which members are dead."""
-
     def __init__(
         self,
         member: Member,
@@ -80,17 +78,11 @@ class Liveness:
 
     @property
     def moves(self) -> int:
-        """Returns how often gossip has changed the address of a member. A caller of `addresses` has to call it again when this
-        count rises, and when the topology changes.
-        """
+        """Returns how often gossip has changed an address. `addresses` changes only with this count, or with the topology."""
         return self._membership.moves
 
     def addresses(self) -> dict[NodeId, tuple[str, int]]:
-        """Returns the host and peer port of each other member.
-
-        The address that a member has announced by gossip is preferred to its address in the topology document. The latter is
-        read from the topology itself, because the protocol's copy of it changes only with the next packet or timer.
-        """
+        """Returns the host and peer port of each other member: those that it has announced, or else those in the topology."""
         addresses: dict[NodeId, tuple[str, int]] = {}
         for member in self._topology.members.values():
             if member.id != self._me:
@@ -99,9 +91,7 @@ class Liveness:
         return addresses
 
     def counters(self) -> dict[str, int]:
-        """Returns the gossip statistics by name. `health` is the current score of this node's own health, where 0 is healthy.
-        The other entries count events since the node started.
-        """
+        """Returns the present health score, and counts of events since the start."""
         membership = self._membership
         return {
             "health": membership.health,
@@ -124,9 +114,7 @@ class Liveness:
         self._peers.set_dead(self._peers.dead.intersection(members))
 
     def _drain(self) -> None:
-        """Takes the output of the SWIM protocol: applies the changes of members' states, and passes the outgoing packets on
-        for sending. Then sets the timer for the protocol's next work.
-        """
+        """Applies the protocol's changes, passes its packets on, and sets the timer for its next work."""
         membership = self._membership
         if membership.changes:
             changes = membership.changes

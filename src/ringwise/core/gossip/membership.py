@@ -71,13 +71,7 @@ class Change(NamedTuple):
 
 
 class Membership:
-    """Runs one node's side of the SWIM protocol, which finds out which members are up.
-
-    The class does no I/O and reads no clock. It adds outgoing packets to `outbox`, and changes of members' states to
-    `changes`. An *update* says that a member is alive, suspect, dead or has left. Each update carries the member's
-    *incarnation*, a version number that only the member itself raises, to refute older updates. This node's *health score*
-    rises when the node itself seems slow, and a higher score lengthens its timeouts.
-    """
+    """One node's side of SWIM. It does no I/O and reads no clock, but fills `outbox` and `changes`."""
 
     def __init__(
         self,
@@ -112,9 +106,7 @@ class Membership:
         self._probe_ms = self._gossip_ms = self._sync_ms = self._dead_ms = math.inf  # until there are other members
 
     def set_members(self, members: Mapping[NodeId, Address], now_ms: float) -> None:
-        """Replaces the list of members by `members`, and starts probing once there is another member. Packets from nodes
-        outside this list are ignored.
-        """
+        """Replaces the members, and starts probing once there is another one. Packets from other nodes are ignored."""
         for node in self._roster.set_members(members):
             self._suspects.pop(node, None)
             self._probes.end(node)
@@ -129,9 +121,7 @@ class Membership:
             self._broadcast(self._self, now_ms)
 
     def handle_timer(self, now_ms: float) -> None:
-        """Does the periodic work that is due. That may be probing, timing out suspicions, gossiping, pinging a dead member,
-        or exchanging all known states with a random member.
-        """
+        """Does the periodic work that is due."""
         self._catch_up(now_ms)
         self._continue_probes(now_ms)
         self._check_suspects(now_ms)
@@ -152,9 +142,7 @@ class Membership:
             self._sync(now_ms)
 
     def receive(self, payload: bytes, now_ms: float) -> None:
-        """Merges the updates in a packet, and answers the packet. A malformed packet, or one from a node that is not accepted
-        as a member, is counted and ignored.
-        """
+        """Merges the updates in a packet, and answers it. A malformed packet, or one from a stranger, is only counted."""
         self._catch_up(now_ms)
         try:
             packet = decode(payload)
@@ -192,26 +180,20 @@ class Membership:
             self._post_updates(peer, reliable=True)
 
     def link_broken(self, node: NodeId, now_ms: float) -> None:
-        """Probes a member at once, because the TCP link to it has broken. Does nothing if the member is already dead or has
-        left.
-        """
+        """Probes a member at once, because its link has broken."""
         peer = self._roster.peers.get(node)
         if peer is not None and not peer.departed and self._self.state == State.ALIVE:
             self._catch_up(now_ms)
             self._probe(peer, now_ms)
 
     def link_made(self, node: NodeId, now_ms: float) -> None:
-        """Pings a member over a new TCP link, so that the two nodes exchange their states and addresses.
-
-        Does so only if the member counts as dead, has left, or has not been heard from yet.
-        """
+        """Pings a departed or unheard member over its new link, so that the two exchange their states and addresses."""
         peer = self._roster.peers.get(node)
         if peer is not None and (peer.departed or not peer.incarnation) and self._self.state == State.ALIVE:
             self._catch_up(now_ms)
             self._ping(peer, reliable=True)
 
     def state(self, node: NodeId) -> State:
-        """Returns the state of a node as this node sees it, or DEAD if the node is no member."""
         if node == self.me:
             return self._self.state
         peer = self._roster.peers.get(node)
@@ -233,7 +215,6 @@ class Membership:
 
     @property
     def health(self) -> int:
-        """Returns this node's health score, which is 0 for a healthy node."""
         return self._awareness.score
 
     @property
@@ -250,11 +231,7 @@ class Membership:
         return [peer.suspicion for peer in self._suspects.values() if peer.suspicion]
 
     def _catch_up(self, now_ms: float) -> None:
-        """Postpones the deadlines of probes and suspicions if this process has been paused, since answers may wait unread in
-        its buffers.
-
-        After a pause of more than a probe interval, it drops the running probes, and worsens this node's health score.
-        """
+        """Postpones the deadlines after a pause of this process, since answers may wait unread. A long pause drops the probes."""
         late_ms = now_ms - self.next_due_ms
         if late_ms <= self.preset.probe_timeout_ms / 4:
             return
@@ -279,26 +256,17 @@ class Membership:
             self._ping(peer, probe.number)
 
     def _ping(self, peer: Peer, number: int | None = None, *, reliable: bool = False) -> None:
-        """Sends a ping to a member, as a datagram, or with `reliable` over the TCP link.
-
-        `number` ties the answer to a probe. Without it, the answer matters only for the updates that it carries.
-        """
+        """Pings a member, over its link if `reliable`. Only with `number` does the answer count for a probe."""
         number = self._probes.next_number() if number is None else number
         self._post(peer, Ping(self._self, self._updates_for(peer), number, peer.node, reliable), reliable)
 
     def _ping_both_ways(self, peer: Peer) -> None:
-        """Pings a member twice: by datagram, and over the TCP link."""
         self._ping(peer)
         self._ping(peer, reliable=True)
 
     def _continue_probes(self, now_ms: float) -> None:
-        """Escalates each probe that has got no answer in time.
-
-        When the direct ping times out, this node asks other members to ping the probed member, and also pings that member
-        over TCP. When those pings time out too, the probed member becomes suspect.
-
-        This node also pings members on behalf of others. If such a ping has timed out, the member that asked for it gets a
-        Nack.
+        """Asks helpers after a missed ping, suspects a member that they miss, too, and sends Nacks for
+        this node's overdue relays.
         """
         if now_ms < self._probes.due_ms:
             return
@@ -359,10 +327,7 @@ class Membership:
     # -- states
 
     def _merge(self, update: Update, now_ms: float) -> None:
-        """Applies an update about a member, and gossips it on if it is news or a new confirmation of a suspicion.
-
-        A wrong update about this node itself is refuted.
-        """
+        """Applies an update, and passes it on if it is news or confirms a suspicion. A wrong one about this node is refuted."""
         peer = self._roster.peers.get(update.node)
         if peer is None:
             if update.node == self.me:
@@ -400,9 +365,7 @@ class Membership:
         self._suspects[peer.node] = peer
 
     def _check_suspects(self, now_ms: float) -> None:
-        """Sends a last ping to each suspect whose suspicion has timed out, and declares a suspect dead if that ping times out
-        too.
-        """
+        """Sends a last ping to each suspect whose time is up, and declares it dead if that ping times out, too."""
         timeout_ms = self._awareness.scaled(self.preset.probe_timeout_ms)
         for peer in list(self._suspects.values()):
             suspicion = peer.suspicion
@@ -415,10 +378,7 @@ class Membership:
                 self._merge(Update(peer.node, peer.incarnation, State.DEAD, peer.announced_address, self.me), now_ms)
 
     def _refute(self, update: Update, now_ms: float) -> None:
-        """Announces this node as alive with a higher incarnation, if another member's update says something wrong about it.
-
-        Updates that are true or outdated are ignored.
-        """
+        """Announces this node as alive with a higher incarnation, if an update about it is wrong and not outdated."""
         mine = self._self
         if mine.state == State.LEFT or not mine.incarnation <= update.incarnation < INCARNATION_MAX or update == mine:
             return
@@ -462,12 +422,8 @@ class Membership:
         self._post(peer, Sync(self._self, updates, answer), reliable=True)
 
     def _correct(self, sender: Peer, announced: Update, refuted: bool, now_ms: float) -> None:
-        """Sends the queued updates at once to the sender of a packet, if the sender has a wrong view of this node or of
-        itself.
-
-        `refuted` means that this node has just refuted a wrong update about itself from the packet. `announced` is the
-        sender's update about itself. That update is wrong if it says "alive" while this node counts the sender as not alive,
-        or knows a newer incarnation. Such a sender is corrected at most once in CORRECTION_MS.
+        """Sends updates at once if this node has just `refuted` one of the sender's, or if the sender has `announced` itself as
+        alive without knowing that it counts as suspect, dead or outdated.
         """
         unaware = announced.state == State.ALIVE and (sender.outdated_address or sender.state != State.ALIVE)
         if refuted or (unaware and now_ms - sender.corrected_ms >= CORRECTION_MS):
@@ -475,11 +431,7 @@ class Membership:
             self._post_updates(sender)
 
     def _updates_for(self, peer: Peer) -> list[Update]:
-        """Returns as many queued updates as fit into the next packet to `peer`, and counts them as sent.
-
-        If `peer` does not count as alive, or uses an old incarnation, the list begins with this node's view of `peer`. So
-        `peer` learns of that view and can refute it.
-        """
+        """Takes the updates for the next packet to `peer`. If the peer has something to refute, that comes first."""
         room = DATAGRAM_BYTES_MAX - HEADER_BYTES - size(self._self)
         first = [peer.as_update(self.me)] if peer.state != State.ALIVE or peer.outdated_address else []
         room -= sum(map(size, first))

@@ -44,11 +44,7 @@ class Address(msgspec.Struct, array_like=True, frozen=True, order=True):
 
 
 class State(enum.IntEnum):
-    """Lists the states that gossip can report about a member.
-
-    Each report carries the member's *incarnation*, a version number that only the member itself raises. Of two reports, the
-    one with the higher incarnation wins. With equal incarnations, the greater state wins.
-    """
+    """What gossip reports about a member. The report with the higher incarnation wins, and then the greater state."""
 
     ALIVE = 0
     SUSPECT = 1
@@ -80,9 +76,7 @@ class Ping(_ProbePacket, frozen=True, tag=1):
 
 
 class Ack(_ProbePacket, frozen=True, tag=2):
-    """Says that the pinged member `target` has answered. Either that member sends it, or a member that has pinged `target` on
-    the receiver's behalf.
-    """
+    """Says that `target` has answered a ping. It comes from that member, or from a helper."""
 
 
 class PingRequest(_ProbePacket, frozen=True, tag=3):
@@ -90,15 +84,11 @@ class PingRequest(_ProbePacket, frozen=True, tag=3):
 
 
 class Nack(_ProbePacket, frozen=True, tag=4):
-    """Answers a PingRequest when the member `target` has not answered the ping yet. The receiver thereby learns that its own
-    network works.
-    """
+    """Says that `target` has not answered a helper yet. The receiver thereby learns that its own network works."""
 
 
 class Updates(_Packet, frozen=True, tag=5):
-    """Carries gossip about the states of members in a packet of its own, when there is no ping or answer to attach the gossip
-    to.
-    """
+    """Carries updates when there is no ping or answer to attach them to."""
 
 
 class Sync(_Packet, frozen=True, tag=6):
@@ -118,7 +108,7 @@ class Outgoing(NamedTuple):
 
 
 class BadPacket(Exception):
-    """Is raised for bytes that are not a valid gossip packet of this protocol version."""
+    """The bytes are no packet of this version of the protocol."""
 
 
 def encode(packet: Packet) -> bytes:
@@ -139,18 +129,13 @@ def decode(payload: bytes) -> Packet:
 
 
 def is_valid(update: Update) -> bool:
-    """Returns whether a gossip update about a member is well formed.
-
-    An update whose `incarnation` is 0 describes a member that nobody has heard from, and must have no address. Any other
-    update must have an address with an ASCII host.
-    """
+    """Returns whether an update has an address with an ASCII host, or else incarnation 0 and no address."""
     if update.address is None:
         return update.incarnation == 0
     return update.incarnation > 0 and update.address.host.isascii()
 
 
 def size(update: Update) -> int:
-    """Returns the size of the encoded update in bytes."""
     return len(_encoder.encode(update))
 
 

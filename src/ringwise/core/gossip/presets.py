@@ -33,18 +33,12 @@ class Preset(msgspec.Struct, frozen=True, kw_only=True):
     health_max: int = 8  # makes timeouts and intervals up to nine times as long (Lifeguard's S)
 
     def suspicion_ms(self, members: int) -> tuple[float, float]:
-        """Returns the shortest and the longest time for which a member stays suspect before it is declared dead.
-
-        Both times grow in clusters of more than 100 members, because gossip takes longer to reach everyone there.
-        """
+        """Returns the shortest and the longest time of a suspicion. Both grow beyond 100 members, where gossip takes longer."""
         shortest = self.suspicion_min_ms * max(1.0, math.log10(max(members, 1)) / 2)
         return shortest, shortest * self.suspicion_max_factor
 
     def sync_ms(self, members: int) -> float:
-        """Returns the interval at which a node exchanges the states of all members with another node.
-
-        The interval grows in clusters of more than 32 members, because the exchanged packets grow with the number of members.
-        """
+        """Returns the time between two exchanges of all states. It grows beyond 32 members, as the packets do."""
         return self.sync_interval_ms * max(1.0, math.log2(max(members, 1)) - 4)
 
     def transmissions(self, members: int) -> int:

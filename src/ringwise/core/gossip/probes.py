@@ -39,8 +39,6 @@ class Relay(msgspec.Struct):
 
 
 class Probes:
-    """Keeps a node's unfinished SWIM probes, and its relays: the pings that it has sent on behalf of other members."""
-
     def __init__(self, preset: Preset, rng: random.Random) -> None:
         self.due_ms = math.inf  # when the next probe or relay is due
         self._preset = preset
@@ -53,10 +51,7 @@ class Probes:
         return self._number
 
     def begin(self, target: NodeId, timeout_ms: float, interval_ms: float, now_ms: float) -> Probe | None:
-        """Registers and returns a new probe of a member, or returns None if the member is already being probed.
-
-        The direct ping times out after `timeout_ms`, and the whole probe after `interval_ms`.
-        """
+        """Begins a probe, unless the member has one. Its ping times out after `timeout_ms`, and all of it after `interval_ms`."""
         if target in self._probes:
             return None
         probe = Probe(target, self.next_number(), now_ms + timeout_ms, now_ms + interval_ms)
@@ -69,11 +64,7 @@ class Probes:
         return probe if probe is not None and probe.number == number else None
 
     def relay(self, requester: NodeId, number: int, target: NodeId, now_ms: float) -> Relay | None:
-        """Registers and returns a relay: a ping of `target` on behalf of `requester`. `number` identifies the requester's
-        probe.
-
-        Returns None if RELAYS_MAX relays are already unfinished.
-        """
+        """Begins a relay for the requester's probe `number`, or returns None if there are too many."""
         if len(self._relays) >= RELAYS_MAX:
             return None
         nack_ms = now_ms + self._preset.probe_timeout_ms * NACK_SHARE
@@ -84,9 +75,7 @@ class Probes:
         return relay
 
     def end_relay(self, target: NodeId, number: int) -> Relay | None:
-        """Removes and returns the relay whose ping `number` the target has answered, or returns None if there is no such
-        relay.
-        """
+        """Removes and returns the relay whose ping `number` the target has answered, if there is one."""
         relay = self._relays.get(number)
         if relay is None or relay.target != target:
             return None
@@ -95,11 +84,7 @@ class Probes:
         return relay
 
     def overdue(self, now_ms: float) -> list[Probe]:
-        """Returns the probes whose current deadline has passed.
-
-        A probe has two deadlines: first one for the direct ping, and then a final one. Each returned probe moves on to its
-        final deadline.
-        """
+        """Returns the probes whose deadline has passed, and moves each on to its final deadline."""
         overdue = [probe for probe in self._probes.values() if probe.due_ms <= now_ms]
         for probe in overdue:
             probe.due_ms = probe.ends_ms
@@ -107,10 +92,7 @@ class Probes:
         return overdue
 
     def overdue_relays(self, now_ms: float) -> list[Relay]:
-        """Returns the relays whose ping has just timed out, so that the caller can tell the members that asked for them.
-
-        Each relay is returned only once. It is then kept for a while in case a late answer comes, and a later call drops it.
-        """
+        """Returns the relays whose ping has just timed out, each once. They are kept for a while, in case a late answer comes."""
         overdue = [relay for relay in self._relays.values() if relay.due_ms <= now_ms]
         to_nack = [relay for relay in overdue if not relay.nacked]
         for relay in overdue:
@@ -129,7 +111,6 @@ class Probes:
         self._set_due()
 
     def end(self, target: NodeId) -> None:
-        """Ends the probe of this member, if there is one."""
         self._probes.pop(target, None)
         self._set_due()
 

@@ -32,15 +32,8 @@ PROBES_MISSED_MAX = 4  # counted and not timed, so that a pause of this node is 
 
 
 class Readiness:
-    """Decides whether this node is *ready*, which means that clients should use it. For that, it compares how well this node
-    serves with what its peers report about themselves.
-
-    Of two nodes, the one with fewer *severe conditions* serves better. Those are faults that make a node refuse requests. In
-    a tie, the node that reaches a majority of the owners for more slots serves better.
-
-    `stage` is how far this node's start has come. The node begins as STARTING. It is LINKED once it has links with all
-    reachable members. It is SETTLED once it has also served every slot, with all processes of its machine up and holding
-    their data.
+    """Compares this node with its peers. A node serves better if it has fewer severe conditions, which make it refuse requests.
+    In a tie, the node that reaches a majority for more slots serves better.
     """
 
     def __init__(
@@ -67,9 +60,8 @@ class Readiness:
         self._faults: list[str] = []  # severe conditions
 
     def why_not(self, stage: int = LINKED) -> str | None:
-        """Returns the reason why clients should use other nodes instead of this node, or None if it is ready.
-
-        `stage` is how far the node's start must have come. A rolling restart asks with SETTLED.
+        """Returns why clients should use other nodes, or None if this one is ready. A rolling restart
+        asks for the stage SETTLED.
         """
         self.update()
         if absence := self.absence():
@@ -95,11 +87,7 @@ class Readiness:
         return None
 
     def why_no_quorum(self) -> str | None:
-        """Returns a text that says why this node cannot serve every slot, or None if it can.
-
-        The node may be not ready, have a severe condition, or reach no majority for some slot. `why_not` accepts a node whose
-        peers serve no better. This check does not, so all nodes may fail it at once.
-        """
+        """Returns why this node cannot serve every slot, or None. Unlike `why_not`, this may fail on all nodes at once."""
         return self.why_not() or self._shortfall()
 
     @property
@@ -113,22 +101,15 @@ class Readiness:
         return ReadyProbe(is_ready, Standing(len(self._faults), self._slots, self.stage, self.up))
 
     def note_report(self, peer: NodeId, is_ready: bool, standing: Standing) -> None:
-        """Stores a peer's report of whether the peer is ready and how well it serves. Resets the count of probes that the
-        peer has left unanswered.
-
-        The report lists the nodes that the peer reaches. Of these, only the nodes that this node does not reach are stored.
-        With whole lists, going through all reports would take time quadratic in the number of members.
+        """Stores a peer's report, with only those reached nodes that this node does not reach. Whole
+        lists would take quadratic time.
         """
         further = sorted(set(standing.reaches).difference(self.up))
         self.missed[peer] = 0
         self.reports[peer] = is_ready, structs.replace(standing, reaches=further)
 
     def update(self) -> None:
-        """Works out again which members this node reaches and which severe conditions it has. Advances `stage` if possible.
-
-        Discards the peers' reports if the reached members, the topology's epoch or the number of severe conditions has
-        changed.
-        """
+        """Finds out anew whom this node reaches and which faults it has, and advances `stage`. A change discards the reports."""
         topology = self._topology
         self._faults = [each.text for each in self._conditions.all() if each.severe]
         up = [member for member in topology.members if member != self._me and self._is_up(member)]
@@ -147,11 +128,7 @@ class Readiness:
             self.stage = SETTLED
 
     def absence(self) -> str | None:
-        """Returns a text that says why this node is not part of a working cluster yet, or None if it is.
-
-        Either this node is not a member, or the cluster still waits for expected members to join. Only a new topology can
-        remove such a reason. The peers' reports do not affect it.
-        """
+        """Returns why this node is not part of a working cluster yet, or None. Only a new topology can remove such a reason."""
         topology = self._topology
         expected = self._config.members_expected
         if self._me not in topology.members:
@@ -161,20 +138,14 @@ class Readiness:
         return None
 
     def _shortfall(self) -> str | None:
-        """Returns a text on this node's severe conditions, or else on the slots for which it reaches no majority. Returns
-        None if it has neither.
-        """
+        """Describes this node's severe conditions, or else the slots for which it reaches no majority, if there are any."""
         if self._faults or self._slots == SLOTS:
             return "; ".join(self._faults) or None
         return f"this node reaches no majority of the owners of {SLOTS - self._slots} of {SLOTS} slots"
 
     def _is_cut_off(self) -> bool:
-        """Returns whether this node reaches no other member of its data centre, although enough of those members run to serve
-        clients.
-
-        Normally two other members must run, because a single one would be just as isolated as this node. One is enough if
-        this node is STARTING and reaches nobody. Returns False if this node still reaches a majority of the owners for every
-        slot.
+        """Returns whether this node reaches nobody in its data centre, although others run there. It takes two of them, because a
+        single one would be just as isolated, unless this node is STARTING and reaches nobody at all.
         """
         topology = self._topology
         others = topology.members.keys() - topology.distant - {self._me}
@@ -196,11 +167,8 @@ class Readiness:
         return f"{self._topology.name_of(down[0])} on the same machine is not up yet" if down else None
 
     def _missing_data(self) -> str | None:
-        """Returns a text that names a process on this machine which replaces a lost member and is still copying that member's
-        data. Returns None if there is no such process.
-
-        A process that joins as an additional member does not count, because the earlier owners of its slots keep all copies
-        meanwhile.
+        """Names a process of this machine that is bootstrapping. A mere join does not count, since the
+        earlier owners keep the data.
         """
         filling = sorted(self._own_processes() & self._topology.bootstrapping)
         return f"{self._topology.name_of(filling[0])} is still copying its data from other owners" if filling else None

@@ -21,9 +21,7 @@ PEERS_PER_INTERVAL = 8  # with more, the interval grows
 
 
 class Connections(Protocol):
-    """Tells which members are known not to be running. Only the network code outside the core can know that
-    (runtime/peers.py).
-    """
+    """Tells which members are known not to be running, which only runtime/peers.py can know."""
 
     def stopped(self) -> set[NodeId]: ...
 
@@ -40,9 +38,7 @@ class ReadyProbes:
         self._timer = peers.timers.add(self._look, conditions.changed)
 
     def start(self, connections: Connections) -> None:
-        """Begins to probe peers for their readiness, and marks this node as starting. Until this call, the node only answers
-        probes.
-        """
+        """Marks this node as starting, and begins to probe. Until then, the node only answers probes."""
         self.connections = connections
         self._readiness.stage = STARTING
         self._timer.wake()

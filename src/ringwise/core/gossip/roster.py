@@ -37,17 +37,11 @@ class Peer(msgspec.Struct):
 
     @property
     def packet_address(self) -> Address:
-        """Returns the address to which packets for this member go, which is normally the address that the member has
-        announced.
-
-        Announcements carry a version number, the *incarnation*. A member that restarts with its clock set back may use an
-        outdated incarnation, so its announcements are ignored. Until it catches up, the address in its last packet is used.
-        """
+        """Returns where packets for this member go. While it uses an old incarnation, that is the address in its last packet."""
         return self.outdated_address or self.address
 
     @property
     def departed(self) -> bool:
-        """Returns whether the member is dead or has left."""
         return self.state >= State.DEAD
 
     def as_update(self, accuser: NodeId = b"") -> Update:
@@ -77,8 +71,6 @@ def _greater(one: Address | None, other: Address | None) -> Address | None:
 
 
 class Roster:
-    """All members except this node, as gossip knows them, in the order in which this node probes them."""
-
     def __init__(self, me: NodeId, rng: random.Random) -> None:
         self.me = me
         self.peers: dict[NodeId, Peer] = {}
@@ -114,10 +106,8 @@ class Roster:
         self.departed = [peer for peer in self.peers.values() if peer.departed]
 
     def next_target(self) -> Peer | None:
-        """Returns the next member to probe, skipping those that are dead or have left. Returns None if it has skipped n
-        entries in a row, where n is the number of peers.
-
-        The order is shuffled only after a whole round. So each live member is probed at least once in 2n - 1 probes.
+        """Returns the next present member to probe, if any. The order is shuffled after each round, so each of n members is
+        probed at least once in 2n - 1 probes.
         """
         for _ in range(len(self._order)):
             if self._next >= len(self._order):

@@ -18,11 +18,7 @@ from ringwise.core.cluster.document import NodeId
 
 
 class Suspicion:
-    """Times one SWIM suspicion that a member, the *suspect*, has failed.
-
-    Other members *confirm* the suspicion by accusing the suspect too. When the suspicion times out, the suspect gets a *last
-    ping* before it is declared dead.
-    """
+    """The clock of one suspicion. Other members *confirm* it by accusing the suspect, too."""
 
     def __init__(self, accuser: NodeId, needed: int, shortest_ms: float, longest_ms: float, now_ms: float) -> None:
         self.accusers = {accuser}
@@ -34,11 +30,7 @@ class Suspicion:
 
     @property
     def due_ms(self) -> float:
-        """Returns the time at which the last ping is due. After that ping was sent, returns the deadline for the suspect's
-        answer.
-
-        Each confirmation makes the last ping due earlier.
-        """
+        """Returns when the last ping is due, and after that ping the deadline for its answer."""
         if self.last_ping_ends_ms is not None:
             return self.last_ping_ends_ms
         if self._needed < 1:
@@ -47,11 +39,7 @@ class Suspicion:
         return self._since_ms + self._longest_ms - (self._longest_ms - self._shortest_ms) * share
 
     def confirm(self, accuser: NodeId) -> bool:
-        """Counts an accusation by `accuser` as a confirmation, and returns whether it was counted. The caller should gossip a
-        counted accusation on.
-
-        An accusation is not counted if `accuser` is b"" or has accused before, or if there are already enough confirmations.
-        """
+        """Counts a new accuser, unless there are enough. Returns whether it has, and so whether to pass the accusation on."""
         if not accuser or accuser in self.accusers or len(self.accusers) > self._needed:
             return False
         self.accusers.add(accuser)

@@ -19,7 +19,7 @@ from ringwise.core.peers.messages import NodeId
 
 
 class Sample(NamedTuple):
-    """Holds one owner's count of a bucket's keys, and its Merkle root, over all slots that have the same set of owners."""
+    """One owner's counts of a bucket's keys, and its Merkle root, over all slots that have the same owners."""
 
     counts: Counts = Counts()
     expired: int = 0  # of these keys. Each owner notes them in its own time, so they are not compared
@@ -48,12 +48,9 @@ def samples_of(
     roots: Mapping[int, int],
     owner_set: Sequence[int],
 ) -> dict[int, Sample]:
-    """Adds up one bucket's key counts over all slots that have the same set of owners. Returns a dict from the number of each
-    set to a `Sample` with the totals. Sets without records are left out.
+    """Adds up one bucket's figures by slot into a sample for each set of owners that has records.
 
-    Each argument is indexed by slot. `packed` has the slot's counts of records, keys and bytes, as bit fields of one integer.
-    `expired` and `expired_bytes` have the number and the size of the slot's expired keys. `roots` has the slot's Merkle root,
-    and may be empty for a `memory` bucket. `owner_set` has the number of the slot's set of owners.
+    `packed` has the counts of records, keys and bytes as bit fields. `roots` may be empty for a `memory` bucket.
     """
     expired_keys, bytes_of_expired, hashes = (_by_set(each, owner_set) for each in (expired, expired_bytes, roots))
     return {
@@ -74,13 +71,7 @@ def _by_set(by_slot: Mapping[int, int], owner_set: Sequence[int]) -> defaultdict
 
 
 def supporters(sample: Sample, samples: Samples) -> list[NodeId]:
-    """Returns the owners that agree with `sample`. A *sample* is one owner's count of keys, together with its Merkle root.
-    `samples` has the samples that each owner has reported so far.
-
-    An owner agrees if one of its samples has the same root and count. While clients write, that rarely happens, because the
-    owners count at different moments. So an owner whose samples have changed also agrees if the count in `sample` lies
-    between its lowest and its highest count.
-    """
+    """Returns the owners that have given an equal sample, or whose count has passed that of `sample` meanwhile."""
 
     def agrees(own: Sequence[Sample]) -> bool:
         states = {each.state for each in own}
@@ -93,12 +84,8 @@ def supporters(sample: Sample, samples: Samples) -> list[NodeId]:
 
 
 def best_of(samples: Samples) -> Sample:
-    """Returns the sample with which the most owners agree. A *sample* is one owner's count of keys, together with its Merkle
-    root.
-
-    In a tie, the sample with more records wins, tombstones included, because an owner that has missed writes lacks records.
-    After that, the sample with fewer live keys wins, because an owner that has missed deletions still counts the deleted
-    keys.
+    """Returns the sample with which the most owners agree. In a tie, more records win, because an owner that has missed writes
+    lacks some. Then fewer live keys win, because one that has missed deletions still counts their keys.
     """
 
     def rank(sample: Sample) -> tuple[int, int, int]:
@@ -116,11 +103,8 @@ class Report(NamedTuple):
 
 
 class Census:
-    """Collects the owners' reports of their key counts. Slots with the same *set* of owners are counted together, and each
-    set has a number.
-
-    A report has a *sample* for each bucket and set, which consists of the key counts and the Merkle root. A set is *settled*
-    when `need` of its owners have reported and agree on the buckets in `exact`. So `need` is a read quorum, like R.
+    """The reports of one count. A set of owners is *settled* when `need` of them have reported, and
+    agree on the `exact` buckets.
     """
 
     def __init__(self, sets: dict[int, Replicas], need: int, exact: Collection[int]) -> None:
@@ -154,11 +138,7 @@ class Census:
                     del self.unsettled[number]
 
     def total(self, bucket: int) -> Counts:
-        """Returns a bucket's key counts, without expired keys.
-
-        For each set that has a report, it takes the sample with which the most owners agree. The result is the sum of these
-        samples.
-        """
+        """Returns a bucket's counts without expired keys: the sum of the best sample of each set that has a report."""
         return total(
             best_of(self._samples(bucket, number)).live for number in self._occupied[bucket] & self._reports.keys()
         )

@@ -25,11 +25,7 @@ REPEAT_MS = 1_000.0  # A report is repeated after this time, because it may be l
 
 
 class Space(NamedTuple):
-    """Describes the space on a file system, as one node sees it.
-
-    The *reserve* is the free space that memtable flushes and compactions need. The disk's *level* is AMPLE, LOW or FULL,
-    depending on the free space above the reserve.
-    """
+    """The space on a file system. The *reserve* is the free space that flushes and compactions need."""
 
     free_bytes: int
     reserve_bytes: int
@@ -37,7 +33,6 @@ class Space(NamedTuple):
 
     @property
     def room_bytes(self) -> int:
-        """Returns the free bytes minus the reserve, which may be negative."""
         return self.free_bytes - self.reserve_bytes
 
     @property
@@ -46,33 +41,20 @@ class Space(NamedTuple):
         return LOW_SHARE * (self.stored_bytes + self.reserve_bytes)
 
     def level(self, before: int) -> int:
-        """Returns the disk's level, given its previous level `before`.
-
-        A disk becomes FULL when its free space falls below the reserve. It stays FULL until somewhat more than the reserve is
-        free, so that the node does not keep switching between refusing and accepting writes.
-        """
+        """Returns the disk's level. One that was FULL `before` stays so until somewhat more than the reserve is free."""
         if self.room_bytes < (RESUME_SHARE * self.reserve_bytes if before == FULL else 0):
             return FULL
         return LOW if self.room_bytes < self.ample_bytes else AMPLE
 
 
 def lack_room(owners: Collection[NodeId], levels: Mapping[NodeId, int]) -> bool:
-    """Returns whether a slot with these owners must refuse new data for lack of disk space.
-
-    That is so if one owner's disk is FULL, unless a majority of the owners has AMPLE space. `levels` says how full each
-    node's disk is. A node that is missing there counts as AMPLE.
-    """
+    """Returns whether a slot must refuse new data: one owner's disk is FULL, and no majority of the owners has AMPLE space."""
     found = [levels.get(owner, AMPLE) for owner in owners]
     return FULL in found and 2 * found.count(AMPLE) <= len(found)
 
 
 class FullDisks:
-    """Exchanges reports with the other members on how full their disks are. Tells `Quotas` which buckets must refuse new data
-    for lack of space.
-
-    A disk's *level* is AMPLE, LOW or FULL. A node's *reserve* is the free space that its memtable flushes and compactions
-    need. The class has no timer, and sends reports only when `measured` is called.
-    """
+    """Exchanges reports on disks with the other members. It has no timer, and sends only when `measured` is called."""
 
     def __init__(self, shared: SharedState, quotas: Quotas) -> None:
         self._peers = shared.peers
@@ -90,10 +72,8 @@ class FullDisks:
         self._repeats = 0
 
     def with_neighbours(self, own: Space) -> Space:
-        """Returns this node's disk figures `own`, with the stored bytes and the reserves of the other members on the same
-        file system added.
-
-        The reserves add up because all these members may compact at the same time.
+        """Adds the stored bytes and the reserves of the other members on this file system, which may
+        all compact at the same time.
         """
         reports = [self._reports[peer] for peer in self._neighbours()]
         return Space(
@@ -103,11 +83,8 @@ class FullDisks:
         )
 
     def measured(self, volume: bytes, own: Space, can_free: bool = False) -> None:
-        """Updates the level of this node's disk from the new measurement `own`, and reports the level to other members.
-
-        `volume` identifies the file system among those of all machines. `can_free` means that this node has yet to erase the
-        data of emptied buckets. The disk counts as AMPLE while any member on it has such data, because space is about to be
-        freed (S13).
+        """Takes a new measurement of the file system `volume`, and reports its level. The level is AMPLE while any member on it
+        `can_free` the data of emptied buckets (S13).
         """
         self._volume = volume
         self.space = self.with_neighbours(own)
@@ -135,11 +112,8 @@ class FullDisks:
         return [peer for peer, report in self._reports.items() if report.volume == self._volume]
 
     def _audience(self, is_news: bool) -> list[NodeId]:
-        """Returns the members to which this node sends its disk report now.
-
-        With `is_news`, the level has changed, and all members get the report. Otherwise only the members on the same file
-        system get it. Once a second, further members are added in case a report was lost. These are all members if the level
-        is not AMPLE, and otherwise one member, in rotation.
+        """Returns who gets this report: all members if the level has changed, and otherwise those on this file system. Once a
+        second, it is repeated to all if the level is not AMPLE, and otherwise to one more member in rotation.
         """
         others = [member for member in self._topology.members if member != self._peers.me]
         if is_news or not others:

@@ -51,9 +51,7 @@ class BucketKeys(NamedTuple):
 
 
 class KeyCounter:
-    """Counts the keys of buckets in the whole cluster for this node's clients. Also counts this node's own keys when other
-    nodes ask.
-    """
+    """Counts the keys of the whole cluster for this node's clients, and this node's own keys for other nodes."""
 
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
@@ -74,9 +72,7 @@ class KeyCounter:
         return sum(counts.keys for prefix in self._live if (counts := self._store.counts(prefix, b"")))
 
     def count(self, bucket: Bucket, level: Level, done: Callable[[Counts | None], None]) -> None:
-        """Counts the keys of a bucket, and calls `done` with the counts. `done` gets None if, for some slot, too few owners
-        answer or agree for the consistency level `level`.
-        """
+        """Calls `done` with the counts of a bucket, or with None if too few owners of some slot answer or agree for `level`."""
 
         def exact(job: Job) -> None:
             count = _Count(self._shared, self._reporter, job, [bucket], level.read_scope, level.r)
@@ -91,10 +87,7 @@ class KeyCounter:
     def count_each(
         self, buckets: list[Bucket], done: Callable[[Bucket, Counts | None], None], scope: int = ONE.read_scope
     ) -> None:
-        """Counts the keys of several buckets with one request to each owner. The owners need not agree.
-
-        Calls `done` for each bucket, with its counts, or with None if no owner has reported on some of its slots.
-        """
+        """Asks each owner once, and calls `done` for each bucket, with its counts, or with None if some slot has no report."""
 
         def work(job: Job) -> None:
             count = _Count(self._shared, self._reporter, job, buckets, scope)
@@ -106,9 +99,7 @@ class KeyCounter:
         self._shared.jobs.start(work, holds_records=never)
 
     def update(self, done: Callable[[], None]) -> None:
-        """Counts the keys of all buckets, stores the result in the attribute `buckets`, and then calls `done`. Skips the
-        counting if the last result is younger than FRESH_MS.
-        """
+        """Refreshes `buckets`, unless it is younger than FRESH_MS, and then calls `done`."""
         if self._now.now_ms < self._updated_ms + FRESH_MS:
             done()
             return
@@ -128,9 +119,7 @@ class KeyCounter:
             done()
 
     def _publish(self, found: dict[int, Counts]) -> None:
-        """Sets the attributes `buckets` and `record_bytes` from `found`, which has key counts by bucket number. A bucket that
-        is missing from `found` keeps its earlier figures.
-        """
+        """Sets `buckets` and `record_bytes`. A bucket that is missing from `found` keeps its earlier figures."""
         known = {
             number: each for number, each in self.buckets.items() if number not in found and self._buckets.get(number)
         }
@@ -143,9 +132,7 @@ class KeyCounter:
         self.record_bytes = of_all.size_bytes // max(1, of_all.records)
 
     def receive(self, link: Link, message: KeyCounts) -> None:
-        """Handles a message from another node. A request to count keys is answered. An answer to this node's own request is
-        passed to the job that waits for it.
-        """
+        """Answers another node's request to count, or passes an answer to the job that waits for it."""
         if message.buckets is None:
             self._answer(link.peer, message)
             return
@@ -170,11 +157,7 @@ class KeyCounter:
 
 
 class _Count:
-    """Asks the owners of some buckets to count their keys, and adds their reports to its `census`.
-
-    Slots with the same *set* of owners are counted together. A set is *settled* when enough of its owners have reported, and
-    agree if they have to.
-    """
+    """Asks the owners of some buckets to count their keys, and adds their reports to its `census`."""
 
     def __init__(
         self,
@@ -185,11 +168,7 @@ class _Count:
         scope: int,
         agreeing: int | None = None,
     ) -> None:
-        """Prepares a count of the keys in `buckets`.
-
-        `agreeing` is a read quorum, like R: so many owners of each set must report matching counts. If it is None, a majority
-        of each set must report, and their counts may differ.
-        """
+        """`agreeing` says how many owners of each set must agree, like R. With None, a majority must report, and may differ."""
         self._peers = shared.peers
         self._now = shared.now
         topology = shared.topology
@@ -212,20 +191,12 @@ class _Count:
             self.census = Census(sets, agreeing, [each.number for each in buckets])
 
     def ask_once(self, early: Callable[[], None] = lambda: None) -> None:
-        """Asks the owners for their counts, and waits until a majority of each set has reported, or SILENT_MS have passed.
-
-        `early` lets the caller use preliminary figures. It is called when this node's own report arrives, if every set then
-        has at least one report and further reports are still awaited.
-        """
+        """Asks the owners, and waits for a majority of each set, at most for SILENT_MS. `early` is as for `_collect`."""
         self._ask_owners(waits=False)
         self._collect(self._began_ms + SILENT_MS, is_last=True, early=early)
 
     def ask_until_owners_agree(self) -> bool:
-        """Asks the owners for their counts repeatedly, until enough owners of each set agree. Returns whether they have
-        agreed before the deadline.
-
-        The interval between two requests doubles each time.
-        """
+        """Asks the owners again and again, at doubling intervals. Returns whether enough of them have agreed in time."""
         deadline_ms = self._began_ms + AGREE_MS
         while True:
             self._ask_owners(waits=True)
@@ -240,10 +211,7 @@ class _Count:
         return not self.census.unsettled
 
     def _ask_owners(self, *, waits: bool) -> None:
-        """Asks the owners of the unsettled sets to count, except those whose answer to the last request is still awaited.
-
-        With `waits`, an owner that has not counted yet first waits for its pending transactions to commit or abort (R21).
-        """
+        """Asks the owners of unsettled sets that owe no answer. With `waits`, a first count awaits pending transactions (R21)."""
         me = self._peers.me
         buckets = self._counted_buckets
         owners = {owner for replicas in self.census.unsettled.values() for owner in replicas.serving}
@@ -258,10 +226,9 @@ class _Count:
             self._reporter.report(buckets, self._epoch, me in waiting, self._questions[me].take)
 
     def _collect(self, until_ms: float, *, is_last: bool, early: Callable[[], None] = lambda: None) -> None:
-        """Waits for reports until `until_ms`, or until all sets are settled, and adds the reports to the census.
+        """Collects reports until all sets are settled, or until `until_ms`. With `is_last`, this node's own may take longer.
 
-        With `is_last`, the wait for this node's own report may go beyond `until_ms`. `early` is called when this node's own
-        report arrives, if every set then has at least one report and further reports are still awaited.
+        `early` is called with this node's own report if the census then has preliminary figures for all sets, and still waits.
         """
         me = self._peers.me
         census = self.census
@@ -279,9 +246,7 @@ class _Count:
                 return
 
     def counted_slots(self) -> dict[range, int]:
-        """Returns a dict with an entry for the slot range of each bucket that is being counted. The value is the number of
-        slots in that range on which at least one owner has reported.
-        """
+        """Returns, for each range of slots that is counted, on how many of them an owner has reported."""
         census = self.census
         return {
             slots: len(slots)
@@ -291,11 +256,7 @@ class _Count:
         }
 
     def estimates(self) -> dict[int, Counts]:
-        """Returns estimated key counts by bucket number.
-
-        If owners have reported on only some slots of a bucket, the counts are extrapolated to all its slots. A bucket without
-        any reported slot is left out.
-        """
+        """Returns the counts by bucket, extrapolated from the slots with a report. A bucket without any is left out."""
         counted = self.counted_slots()
         found = {}
         for bucket in self._counted_buckets:
@@ -307,9 +268,7 @@ class _Count:
 
 
 class _Reporter:
-    """Counts the keys that this node stores, for a node that adds up the counts of the whole cluster. The counting runs as a
-    background job, in small portions.
-    """
+    """Counts the keys that this node stores, in a job that works in small portions."""
 
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
@@ -320,12 +279,10 @@ class _Reporter:
         self._under_way = 0
 
     def report(self, buckets: list[Bucket], epoch: int, waits: bool, done: Callable[[Report], None]) -> None:
-        """Counts this node's keys in `buckets`, and calls `done` with the report.
+        """Calls `done` with this node's counts. With `waits`, it first awaits the pending transactions (R21).
 
-        With `waits`, the count first waits for pending transactions to commit or abort (R21). The report is empty if that
-        takes too long, or if too many counts are under way. The report is also empty if this node's topology has another
-        epoch than `epoch`. The asker would misread it then, because a report refers to sets of owners by numbers that change
-        with the topology.
+        The report is empty if that takes too long, too many counts are under way, or the asker has another `epoch`, and so
+        numbers the sets of owners differently.
         """
 
         def work(job: Job) -> None:
@@ -341,11 +298,8 @@ class _Reporter:
             self._shared.jobs.start(work, holds_records=never)
 
     def _await_transactions(self, job: Job, buckets: list[Bucket]) -> bool:
-        """Waits until the transactions that are now pending in these buckets have committed or aborted. Returns False if that
-        takes longer than AGREE_MS.
-
-        Later transactions are not waited for, because no client had seen their changes when the count began. Returns False at
-        once while the node is still loading its pending transactions from disk.
+        """Waits for the transactions that are now pending in these buckets. Returns False if that takes too long, or if they are
+        still being loaded. Later ones do not matter, because no client had seen their changes when the count began.
         """
         rows = self._shared.pending_rows
         deadline_ms = self._now.now_ms + AGREE_MS
@@ -362,12 +316,7 @@ class _Reporter:
         return True
 
     def _count(self, job: Job, buckets: list[Bucket]) -> Report:
-        """Returns a report of this node's key counts in `buckets`. Slots that have the same set of owners are counted
-        together.
-
-        The report covers each set that includes this node. It leaves a set out while the store has not yet counted one of
-        that set's slots, as after a start. `job` pauses between portions of the work.
-        """
+        """Reports on each set of owners that includes this node, unless the store has yet to count one of its slots."""
         store = self._store
         topology = self._topology
         for _ in range(SETTLE_STEPS_MAX):

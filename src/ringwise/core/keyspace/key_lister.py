@@ -35,10 +35,7 @@ class KeyLister:
         self.count_max = max(1, shared.config.frame_bytes_max // (USUAL_KEY_BYTES + 8))
 
     def name_keys(self, link: Link, message: messages.Scan) -> None:
-        """Answers another node's Scan message with this node's keys in the requested range, including deleted keys.
-
-        Sends a refusal instead if the topologies of the two nodes differ too much, or the store is overloaded or damaged.
-        """
+        """Answers another node's Scan, or refuses it if the topologies differ too much, or the store is overloaded or damaged."""
         self._shared.pending_rows.after_loading(partial(self._name_keys, link, message))
 
     def _name_keys(self, link: Link, message: messages.Scan) -> None:
@@ -66,10 +63,8 @@ class KeyLister:
         self._peers.post(link, encode(structs.replace(listed, id=request_id)))
 
     def list_keys(self, question: messages.Scan, then: Callable[[ScanReply], None]) -> bool:
-        """Lists this node's keys for the page of a scan that `question` asks for, and calls `then` with the reply. The
-        reply's request id is left at 0.
-
-        Returns False, and lists nothing, if too many other listings are already waiting in the store.
+        """Lists the keys for a page, and calls `then` with a reply whose id is 0. Returns False instead
+        if the store is too busy.
         """
         prefix = question.bucket
         start = question.start
@@ -119,12 +114,8 @@ class KeyLister:
     def _with_pending(
         self, question: messages.Scan, groups: Iterable[tuple[bytes, bytes]], listed: ScanReply
     ) -> ScanReply:
-        """Returns the reply `listed`, extended by the keys that pending transactions are about to change. `groups` has the
-        changes of those transactions.
-
-        The added keys come last. For them, the reply does not state whether they exist. So the scan's coordinator has to read
-        them, and such a read waits for the transaction (R21). If there are more such keys than a page may have, the reply
-        covers a shorter range.
+        """Appends the keys that pending transactions are about to change. They have no verdict, so the coordinator reads them,
+        and thereby waits for the transaction (R21). If they are too many for a page, the reply covers a shorter range.
         """
         end = listed.end
         count = max(1, min(question.limit, self.count_max))

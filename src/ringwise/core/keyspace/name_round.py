@@ -27,18 +27,14 @@ STRAGGLER_FACTOR = 4
 
 
 class Need(NamedTuple):
-    """States the quorum that a scan needs for some slots: `answers` of the nodes in `owners` have to list their keys."""
+    """The quorum that a scan needs for some slots: `answers` of the `owners` have to list their keys."""
 
     owners: tuple[NodeId, ...]
     answers: int
 
 
 class Listings:
-    """Merges the lists of keys that the owners return for one page of a scan.
-
-    A record is *dead* if its key is deleted or expired. An owner may *skip* a slot that has only dead records, and send the
-    slot's Merkle root instead of listing them. A *scan position* is a cursor, which consists of a slot and a hash of a key.
-    """
+    """The merged answers of the owners for one page of a scan."""
 
     def __init__(self, bucket: Bucket, end: int) -> None:
         self._slot_of = bucket.slot_of
@@ -59,11 +55,7 @@ class Listings:
         self.end = min(self.end, listed.end)
 
     def straggler(self, start: int) -> NodeId | None:
-        """Returns the owner whose list ends far earlier than all other lists, measured from the scan position `start`.
-        Returns None if there is no such owner.
-
-        An owner counts only if it has listed keys of a slot that another owner has skipped.
-        """
+        """Returns the owner whose list ends far earlier than all others because it names keys in slots that they skip, if any."""
         ends = self.ends
         if len(ends) < 2:
             return None
@@ -74,20 +66,14 @@ class Listings:
         )
 
     def slots_in_doubt(self) -> list[int]:
-        """Returns the skipped slots in which the owners may have different dead records.
-
-        The caller has to ask the owners to list these slots after all, because two different dead records of a key can merge
-        into a live one (verdicts.py).
+        """Returns the skipped slots whose dead records may differ, so that the owners have to list them
+        after all (verdicts.py).
         """
         return self.dead.slots_in_doubt(self._slot_of, self.end)
 
 
 class NameRound:
-    """Asks owners to list their keys for one page of a scan, until enough owners have answered for every slot.
-
-    Each `Need` names the owners of some slots, and says how many of them have to answer. A *question* is the request to one
-    owner, and receives that owner's reply.
-    """
+    """Asks owners to list their keys for one page, until each `Need` is met."""
 
     def __init__(
         self,
@@ -116,12 +102,10 @@ class NameRound:
         self._listings = Listings(bucket, message.end)
 
     def run(self, hedge_ms: float, deadline_ms: float, *, must_hedge: bool = False) -> Listings | None:
-        """Asks owners for their keys until enough have answered, and returns the merged lists. Returns None if a new topology
-        has outdated the lists.
+        """Returns the merged lists, or None if a new topology has outdated them. One more owner is asked after each `hedge_ms`.
 
-        Each time `hedge_ms` passes, one more owner is asked for each unmet need. Raises ReadNotAnswered if too few owners
-        answer by `deadline_ms`. With `must_hedge`, also raises it as soon as one more owner should be asked and none is left.
-        Raises Overloaded if this node's store has too many listings waiting.
+        Raises ReadNotAnswered at the deadline, or with `must_hedge` when no further owner is left. Raises Overloaded if this
+        node's store is too busy.
         """
         next_hedge_ms = self._now.now_ms + hedge_ms
         self._ask_this_node()
@@ -146,7 +130,6 @@ class NameRound:
         return self._message.epoch < self._topology.changed_max or self._message.bucket not in self._live
 
     def _answers(self, need: Need) -> int:
-        """Returns how many of the owners in `need` have answered."""
         return len(self._listings.ends.keys() & need.owners)
 
     def _ask_this_node(self) -> None:
@@ -164,10 +147,7 @@ class NameRound:
             own.take(ScanReply(0, 0, [], OVERLOADED))
 
     def _take(self, question: Question[ScanReply]) -> None:
-        """Merges an owner's reply into the lists of keys. Does nothing if the owner has sent no reply or has refused.
-
-        Raises Overloaded if the owner is this node itself, and its store was too busy to list the keys.
-        """
+        """Merges an owner's reply, if it has listed its keys. Raises Overloaded if this node's own store was too busy."""
         if (listed := question.reply) is None:
             return
         if listed.refused == OVERLOADED and question.peer == self._peers.me:
@@ -176,11 +156,8 @@ class NameRound:
             self._listings.add(question.peer, listed)
 
     def _ask_more(self, unmet: list[Need], extra: int = 0, *, needs_extra: bool = False) -> None:
-        """Asks further owners for each need in `unmet`. The aim is that the owners that have answered or are being asked
-        exceed the needed number by `extra`.
-
-        Raises ReadNotAnswered if too few owners are left to meet a need. With `needs_extra`, the `extra` owners count as
-        needed, too.
+        """Asks further owners, until those that have answered or are being asked exceed each need by `extra`. Raises
+        ReadNotAnswered if too few are left for the need itself, or with `needs_extra` for the extra ones.
         """
         for need in unmet:
             expected = self._answers(need) + len(self._questions.keys() & need.owners)

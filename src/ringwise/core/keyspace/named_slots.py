@@ -44,7 +44,7 @@ Lapsed = list[tuple[int, int]]  # the wall-clock time at which some slots have l
 
 
 def slots_between(first: int, last: int) -> int:
-    """Returns the slots from `first` to `last`, both included, as an integer with one bit for each slot."""
+    """Returns the set of the slots from `first` to `last`, both included."""
     return (1 << last + 1) - (1 << first)
 
 
@@ -54,13 +54,7 @@ def encode_file(named: int, lapsed: Lapsed) -> bytes:
 
 
 def decode_file(data: bytes) -> tuple[int, Lapsed]:
-    """Decodes the file in which a node saves the slots for which clients may take it as the primary. Raises ValueError if the
-    file is damaged.
-
-    Returns two values. The first has the slots that slot maps of clients currently assign to this node. The second lists
-    slots that have since got another primary, as pairs of the time of that change and the slots. Each set of slots is an
-    integer with one bit for each slot.
-    """
+    """Returns the named and the lapsed slots of a file. Raises ValueError if it is damaged."""
     body = data[_CHECKSUM_BYTES:]
     if xxh3_64_digest(body) != data[:_CHECKSUM_BYTES]:
         raise ValueError("its checksum is wrong")
@@ -80,19 +74,10 @@ def _unpacked(data: bytes) -> int:
 
 
 class NamedSlots:
-    """Remembers the slots for which Redis Cluster clients may take this node as the primary, so that SCAN on this node lists
-    the keys of those slots.
-
-    A slot is *named* for a node once a client has got a slot map with that node as the slot's primary. The member that sends
-    the map tells the primary so. A named slot *lapses* when it gets another primary. SCAN then lists it only for connections
-    that may still use an old map. Named and lapsed slots are saved in a file. A set of slots is an integer with one bit for
-    each slot.
-    """
+    """The slots that were *named* for this node: a client has got a map with this node as their primary."""
 
     def __init__(self, peers: Peers, topology: Topology, compute: Callable[..., None]) -> None:
-        """Starts with no named slots. `compute` runs a function in a worker thread, and then calls a callback with the
-        function's exception or None.
-        """
+        """`compute` runs a function in a worker, and then calls back with its exception or None."""
         self._peers = peers
         self._topology = topology
         self._compute = compute
@@ -108,11 +93,8 @@ class NamedSlots:
         self._timer = peers.timers.add(self._go_on)
 
     def start(self, saved: bytes | None, save: Callable[[bytes], None], warn: Callable[..., None]) -> None:
-        """Loads the named and lapsed slots from `saved`, which is the content of the file, or None if there is no file. If
-        the file is damaged, all slots count as named.
-
-        `save` replaces the file's content, or raises OSError. `warn` logs an error, which it gets as the keyword argument
-        `reason`.
+        """Loads `saved`, the content of the file, if there is one. `save` replaces that content, or raises OSError. `warn` logs
+        an error, which it gets as `reason`.
         """
         self._save = save
         self._warn = warn
@@ -126,9 +108,7 @@ class NamedSlots:
             self._keep(EVERY_SLOT)
 
     def listed(self, connected_ms: int) -> int:
-        """Returns the slots whose keys a client may expect from this node, if it connected at the wall-clock time
-        `connected_ms`.
-        """
+        """Returns the slots whose keys a client may expect from this node, if it connected at this wall-clock time."""
         if self._timer.is_set:  # A change has not been reviewed yet.
             self._timer.run()
         listed = self._named
@@ -138,10 +118,7 @@ class NamedSlots:
         return listed
 
     def name(self, slots_by_primary: Mapping[NodeId, int]) -> None:
-        """Tells each member for which slots it is the primary in a slot map that a client is about to get.
-
-        The messages to linked members are sent before the client gets that map.
-        """
+        """Tells each member its slots in a map. Those with a link are told before the client gets the map."""
         for member, slots in slots_by_primary.items():
             if member == self._peers.me:
                 self._keep(slots)
@@ -167,23 +144,14 @@ class NamedSlots:
         self._lapsed = [(wall_ms, left) for wall_ms, lapsed in self._lapsed if (left := lapsed & ~slots)]
 
     def _go_on(self) -> float:
-        """Updates this node's named slots, tells other members which slots were named for them, and saves the file if it is
-        outdated. Returns the time at which to call it again.
-
-        It is also called whenever the topology changes, or a member comes up or goes down.
-        """
+        """Reviews, tells and saves the named slots, as after a change of the members. Returns when to run again."""
         if self._topology.formed and self._peers.me in self._topology.members:
             self._review()
         self._tell()
         return self._save_changes()
 
     def _review(self) -> None:
-        """Updates the named slots after a change of the cluster. Slots that have another primary lapse, but only while all
-        members are up.
-
-        Also adds slots that may have been named without a message to this node. A new member of a cluster that has lost
-        members adds all slots, because old slot maps may have its address.
-        """
+        """Lets the slots lapse that have another primary, and adds those that may have been named without a message."""
         topology = self._topology
         if self._is_new and topology.former:
             self._add(EVERY_SLOT)
@@ -222,10 +190,7 @@ class NamedSlots:
         return self._own[1]
 
     def _tell(self) -> None:
-        """Sends each member the slots that were named for it and that it has not been told yet.
-
-        The slots stay queued while there is no link to the member.
-        """
+        """Sends each member the slots that it has not been told yet. They stay queued while it has no link."""
         peers = self._peers
         topology = self._topology
         for member in list(self._untold):
@@ -236,9 +201,7 @@ class NamedSlots:
                 peers.post(link, encode(NameSlots(_packed(self._untold.pop(member)))))
 
     def _save_changes(self) -> float:
-        """Begins to save the slots if the file is outdated. Returns the time at which to try again, or infinity if there is
-        no need.
-        """
+        """Begins to save the slots if the file is outdated. Returns when to try again."""
         if self._save is None or (data := encode_file(self._named, self._lapsed)) == self._saved:
             return inf
         if self._peers.now.now_ms < self._next_save_ms:

@@ -44,8 +44,8 @@ class Quotas:
         self._timer = shared.timers.add(self._count_next)
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """Takes the buckets' quotas from a new topology. A bucket that was emptied, or whose quota has changed, counts as
-        below its quota until its size is measured again.
+        """Takes the quotas of a new topology. A bucket that was emptied or has another quota counts as
+        below it until it is measured.
         """
         before = self._limits
         self._limits = {each: (each.prefix, each.rules.quota_mb) for each in self._buckets if each.rules.quota_mb}
@@ -57,10 +57,7 @@ class Quotas:
             self._set(bucket, False)
 
     def _count_next(self) -> float:
-        """Begins to measure the sizes of the buckets whose quota check is due. Returns the time at which to call it again.
-
-        Only the first live member of the cluster measures, so on other nodes this does nothing.
-        """
+        """At the first live member, begins to measure the buckets that are due. Returns when to run again."""
         topology = self._topology
         now_ms = self._now.now_ms
         has_quotas = self._limits and topology.formed
@@ -78,11 +75,9 @@ class Quotas:
         return self._next_ms
 
     def _counted(self, bucket: Bucket, limit: tuple[bytes, int], counts: Counts | None) -> None:
-        """Decides from the size in `counts` whether a bucket has reached its quota, tells the other members, and schedules
-        the next measurement.
+        """Decides whether a bucket has reached its quota, tells the other members, and schedules the next count.
 
-        `counts` is None if some slots could not be measured. The earlier decision then stands. `limit` has the bucket's
-        prefix and quota from when the measurement began. If either has changed, the measurement is ignored.
+        Without `counts`, the earlier decision stands. The count is ignored if the bucket's `limit` has changed since it began.
         """
         if self._limits.get(bucket) != limit:
             return

@@ -59,11 +59,10 @@ SAME_POSITION_READS = 256
 
 
 class Page(NamedTuple):
-    """Holds one page of the result of a scan.
+    """One page of a scan. `cursor` is where the next one begins, or 0 after the last.
 
-    `cursor` is where the next page begins, or 0 after the last page. `found` has the existing keys, each paired with its
-    record. The record of a large collection comes without the collection's elements. If the caller has asked only for the
-    names of keys, a record may be b"".
+    `found` has the existing keys with their records. That of a large collection is an outline. If only names were asked for, a
+    record may be b"".
     """
 
     cursor: int
@@ -74,7 +73,7 @@ Done: TypeAlias = Callable[[Page | Failure], None]
 
 
 class _Query(NamedTuple):
-    """Holds the parameters of a client's request for one page of a scan."""
+    """A client's request for one page of a scan."""
 
     bucket: Bucket
     start: int  # a position
@@ -105,10 +104,7 @@ class ScanCoordinator:
         names_only: bool = False,
         pattern: bytes = EVERY_KEY,
     ) -> None:
-        """Makes the page of a scan that begins at `cursor`, and calls `done` once, now or later, with the page or a Failure.
-
-        It looks at about `count` keys. The page leaves out those that are deleted or do not match the pattern.
-        """
+        """Looks at about `count` keys from `cursor` on, and calls `done` once, now or later, with their page or a Failure."""
         if self._forming.holds_reads:
             again = partial(self.scan, cursor, count, level, done, bucket, names_only, pattern)
             self._forming.wait(again, Then(lambda _record: None, done), 0)
@@ -136,11 +132,7 @@ class ScanCoordinator:
 
 
 class _NameFinder:
-    """Asks the owners which keys they have for one page of a scan.
-
-    A *round* asks a quorum of the owners of each slot, and one round is usually enough. The page ends where the shortest of
-    the owners' lists ends. A *scan position* is a cursor, which consists of a slot and a hash of a key.
-    """
+    """Asks the owners which keys they have for one page of a scan. One round is usually enough."""
 
     def __init__(self, shared: SharedState, job: Job, query: _Query, lister: KeyLister, rotation: int) -> None:
         self._shared = shared
@@ -156,9 +148,7 @@ class _NameFinder:
         self._unskipped: list[int] = []  # Owners have to name the dead keys of these slots.
 
     def find(self) -> Listings:
-        """Asks owners for the keys of the page, and returns the merged lists. Raises a Failure if too few owners answer for
-        the scan's consistency level.
-        """
+        """Returns the merged lists of the owners. Raises a Failure if too few of them answer for the scan's level."""
         had_straggler = False  # A page is tried only once without a straggler.
         while True:
             began_ms = self._now.now_ms
@@ -174,10 +164,7 @@ class _NameFinder:
                 self._unskipped += in_doubt
 
     def _plan(self) -> tuple[int, list[Need]]:
-        """Returns the scan position at which the page ends at the latest, and the quorums that the slots up to there need.
-
-        Each quorum is a `Need`, which names a set of owners and says how many of them have to answer.
-        """
+        """Returns the position at which the page ends at the latest, and the quorums that the slots up to there need."""
         topology = self._topology
         bucket = self._query.bucket
         level = self._query.level
@@ -198,11 +185,7 @@ class _NameFinder:
         return last << POSITION_BITS, needs
 
     def _ask(self, end: int, needs: list[Need], delay_ms: float = 0.0, *, must_hedge: bool = False) -> Listings | None:
-        """Runs one round of asking the owners for their keys. Returns their merged lists, or None after a change of topology.
-
-        The answers may take `delay_ms` longer than usual before a further owner is asked. Raises a Failure if too few owners
-        answer.
-        """
+        """Runs one round, as `NameRound.run` does. The answers may take `delay_ms` longer than usual before it hedges."""
         bucket, start, count, _, pattern, is_judged = self._query
         request_id = self._peers.next_id()
         epoch = self._topology.epoch
@@ -216,21 +199,14 @@ class _NameFinder:
             self._job.close_questions()
 
     def _straggler(self, listings: Listings, needs: list[Need]) -> NodeId | None:
-        """Returns the owner whose list of keys is far shorter in range than all other lists, and so keeps the page short.
-
-        Returns None if there is no such owner, or if the other live owners cannot form the quorums in `needs`.
-        """
+        """Returns the straggler of a round, if there is one, and the other live owners can meet the `needs` without it."""
         if (straggler := listings.straggler(self._query.start)) is None:
             return None
         others = _without(straggler, needs)
         return straggler if all(sum(map(self._peers.is_up, owners)) >= answers for owners, answers in others) else None
 
     def _ask_without(self, straggler: NodeId, end: int, needs: list[Need], delay_ms: float) -> Listings | None:
-        """Runs a round without `straggler`, the owner whose short list has kept the page short. Returns the merged lists.
-
-        Returns None if the round fails or the topology changes. The caller then has to ask again, with `straggler` included.
-        After a failure, that next round gets a whole new timeout.
-        """
+        """Runs a round without the straggler. Returns None if it fails, and then the next round gets a whole new timeout."""
         self._deadline_ms = self._now.now_ms + self._peers.timeout_ms
         try:
             # If there is no other owner to hedge with, the straggler is the last one.
@@ -245,11 +221,7 @@ def _without(node: NodeId, needs: list[Need]) -> list[Need]:
 
 
 class _PageReader:
-    """Builds one page of a scan from the keys that the owners have listed.
-
-    The lists may include deleted keys. So each key is read, unless the owners agree that it exists and the client wants no
-    values.
-    """
+    """Builds a page from the listed keys. Each is read, unless the owners agree that it exists and only names are wanted."""
 
     def __init__(
         self, shared: SharedState, job: Job, query: _Query, reads: ReadCoordinator, listings: Listings
@@ -270,11 +242,7 @@ class _PageReader:
         self._found: list[tuple[bytes, bytes]] = []
 
     def read(self, reads_max: int) -> Page:
-        """Reads the listed keys that need a read, in batches, and returns the page of the keys that exist.
-
-        `reads_max` limits how large the batches grow. The page ends early when its records reach PAGE_BYTES. If a read fails,
-        its Failure is raised.
-        """
+        """Reads the keys in batches of up to `reads_max`, until the records reach PAGE_BYTES. Raises the Failure of a read."""
         count = FIRST_READS
         size = 0
         while self._unread:
@@ -296,10 +264,7 @@ class _PageReader:
         return Page(self._next_cursor(), self._found)
 
     def _next_batch(self, count: int) -> tuple[Names, list[bytes]]:
-        """Takes the next batch from the listed keys that are not handled yet. At most `count` keys of the batch need a read.
-
-        Returns the whole batch as pairs of cursor and key, and a list of the batch's keys that need a read.
-        """
+        """Takes the next names, of which at most `count` need a read. Returns them, and the keys to read."""
         names = self._unread
         alive = self._alive
         unjudged = list(islice((at for at, (_, key) in enumerate(names) if key not in alive), count))
@@ -315,10 +280,8 @@ class _PageReader:
             self._reads.get(key, level, reads, index, bucket)
 
     def _read_copies(self, keys: list[bytes], reads: _Reads, index: int, error: Failure) -> None:
-        """Reads `keys[index]` again without Paxos, directly from the owners' copies, after the ordinary read has failed with
-        `error`.
-
-        If those copies may lack the change of a pending transaction, reports `error` to `reads` instead (R21).
+        """Reads a key from the owners' copies after an `error`, unless these may lack the change of a
+        pending transaction (R21).
         """
         key = keys[index]
         level = self._query.level
@@ -331,10 +294,8 @@ class _PageReader:
             self._reads.get(key, level, reads, index, bucket, ordered=False, raw=True)
 
     def _add_found(self, batch: Names, reads: _Reads) -> None:
-        """Adds the existing keys of a batch to the page. Raises a Failure if one of the batch's reads has failed.
-
-        Also raises a Failure if a key seems absent and the reads have used a sloppy quorum. Such a quorum may have left out
-        the owners that have listed the key.
+        """Adds the existing keys of a batch to the page. Raises a Failure if a read has failed, or a
+        sloppy one has found nothing.
         """
         if reads.failures:
             raise reads.failures.popitem()[1]
@@ -356,10 +317,8 @@ class _PageReader:
 
 
 class _Reads(Collector):
-    """Collects the results of a batch of reads for a scan, and calls `done` when all reads have finished.
-
-    A read of a linearizable key fails if no majority can agree on the key. `read_copies` then reads that key again without
-    Paxos. That is enough, because a scan does not promise linearizable results.
+    """The results of a batch of reads. If no majority can agree on a linearizable key, `read_copies` reads it without Paxos,
+    because a scan does not promise linearizable results.
     """
 
     def __init__(

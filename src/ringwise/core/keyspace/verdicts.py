@@ -32,13 +32,10 @@ ByOwner: TypeAlias = dict[NodeId, dict[bytes, bytes]]  # verdicts, by owner and 
 
 
 def verdict_on(wall_ms: int, record: bytes | None) -> bytes:
-    """Returns an owner's *verdict* on a record, which tells a scan whether the record's key exists. If all owners give the
-    same "alive" or "dead" verdict, the scan need not read the key.
+    """Returns an owner's verdict on a record, or b"" if there is no record.
 
-    The verdict is "alive" or "dead" followed by the record's checksum, or else "unjudged". The scan has to read an unjudged
-    key. These records are unjudged: an unreadable record (None), an incomplete record of a fallback node, and a large
-    collection. A linearizable key is unjudged too, unless it is deleted, because the owners must agree on whether it has
-    expired (V10). An absent record (b"") gives b"".
+    Unreadable (None) and partial records and large collections stay unjudged. So does a linearizable key that is not deleted,
+    because the owners must agree on whether it has expired (V10).
     """
     if not record:
         return _UNJUDGED if record is None else b""
@@ -58,11 +55,7 @@ def verdict_on(wall_ms: int, record: bytes | None) -> bytes:
 
 
 class DeadCopies:
-    """Compares the owners' *dead* records, those of deleted or expired keys, for one page of a scan. Two different dead
-    records of a key can merge into a live one, so the scan has to read such a key.
-
-    An owner may *skip* a slot that has only dead records, and send the slot's Merkle root instead of listing them.
-    """
+    """Compares the owners' dead records and skipped slots for one page of a scan."""
 
     def __init__(self) -> None:
         self._verdicts: dict[bytes, bytes] = {}  # by key
@@ -70,10 +63,7 @@ class DeadCopies:
         self._differing: set[int] = set()
 
     def add(self, listed: ScanReply) -> list[bytes]:
-        """Notes the dead records and skipped slots in an owner's answer, and returns those of its keys that may exist.
-
-        These are the keys that the owner does not call dead, or whose dead record differs from that of another owner.
-        """
+        """Notes an owner's answer, and returns its keys that may exist: those that are not dead, or whose dead copies differ."""
         if listed.skipped != (roots := self._roots):
             self._differing.update(
                 slot for slot, root in listed.skipped.items() if roots.setdefault(slot, root) != root
@@ -85,24 +75,16 @@ class DeadCopies:
         ]
 
     def any_skipped(self, slots: Iterable[int]) -> bool:
-        """Returns whether an owner has skipped one of these slots."""
         return bool(self._roots) and not self._roots.keys().isdisjoint(slots)
 
     def slots_in_doubt(self, slot_of: Callable[[bytes], int], end: int) -> list[int]:
-        """Returns the slots that one owner has skipped, and in which another owner may have different dead records.
-
-        Only slots that begin before the scan cursor `end` are returned.
-        """
+        """Returns the slots before `end` that one owner has skipped, and in which another may have different dead records."""
         named = self._roots.keys() & map(slot_of, self._verdicts) if self._roots else ()
         return sorted(slot for slot in self._differing.union(named) if slot << POSITION_BITS < end)
 
 
 def agreed(names: Names, verdicts: ByOwner, topology: Topology) -> set[bytes]:
-    """Returns those keys in `names` that surely exist, so that a scan need not read them.
-
-    `verdicts` has, by owner and key, the owner's statement whether the key exists, with the checksum of its record. A key
-    surely exists if all its owners in `verdicts` report the same live record.
-    """
+    """Returns the keys that need no read, because all their owners in `verdicts` report the same live record."""
     # hot path
     owner_set = topology.owner_set
     by_set: dict[int, list[bytes]] = defaultdict(list)
@@ -118,11 +100,7 @@ def agreed(names: Names, verdicts: ByOwner, topology: Topology) -> set[bytes]:
 
 
 def _common(columns: Sequence[list[bytes | None]]) -> list[bytes | None]:
-    """Compares lists of equal length element by element. Returns a list that has the common value where all lists agree, and
-    None elsewhere.
-
-    Each list in `columns` has one owner's statements on whether the scanned keys exist.
-    """
+    """Returns, for each key, the verdict that all owners' `columns` have in common, or None."""
     common = columns[0] if columns else []
     for column in columns[1:]:
         if column != common:

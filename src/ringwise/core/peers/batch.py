@@ -28,10 +28,7 @@ LATER: Any = None  # a field that is set when the batch is closed or sent
 
 
 class BatchState(Enum):
-    """The stage of a batch: OPEN ─▶ AWAITS_LOG ─▶ SENT, or at once SENT if the commit log does not matter.
-
-    The batch's tally says which operations have ended.
-    """
+    """The stage of a batch: OPEN ─▶ AWAITS_LOG ─▶ SENT, or at once SENT if the commit log does not matter."""
 
     OPEN = auto()  # it takes operations
     AWAITS_LOG = auto()  # it is sent, and this node's own answer counts when the log is written, or synced (S3, R3)
@@ -42,21 +39,15 @@ OPEN, AWAITS_LOG, SENT = BatchState  # a global is found faster than a member of
 
 
 class _Quorum(Struct, eq=False):
-    """The first two fields of a batch: its owners, and how many of them have to answer.
-
-    Batches and requests are structs, which are made in C, because a lone operation pays for a whole batch (`make cost`).
-    """
+    """The first fields of a batch. Batches are structs, which are made in C, because a lone operation pays for a whole batch."""
 
     replicas: Replicas  # of the first operation
     need: int  # how many answers each operation needs
 
 
 class QuorumBatch[R](_Quorum, kw_only=True):
-    """Reads or writes with the same bucket and consistency level, which are sent to the owners of their keys together.
-
-    The operations are stored in parallel lists, and an operation's *ordinal* is its index in them. The `tally` counts the
-    owners' answers for each ordinal. The keys may have different owners, as long as the same quorum rules apply
-    (core/replication/batch_groups.py).
+    """Reads or writes with the same bucket and level, in parallel lists. Their keys may have different owners, as long as the
+    same quorum rules apply (core/replication/batch_groups.py).
     """
 
     state: BatchState = OPEN
@@ -115,9 +106,7 @@ class QuorumBatch[R](_Quorum, kw_only=True):
 
 
 class BatchRequest[B: "QuorumBatch[Any]"](Struct, Request, eq=False):
-    """A request to one peer for some operations of a batch of reads or writes. An *ordinal* is the index of an operation in
-    the whole batch.
-    """
+    """A request to one peer for some operations of a batch."""
 
     batch: B
     peer: NodeId
@@ -143,15 +132,12 @@ class BatchRequest[B: "QuorumBatch[Any]"](Struct, Request, eq=False):
         return self.ordinals if self.missing is None else sorted(self.missing)
 
     def in_batch(self, places: Sequence[int]) -> Sequence[int]:
-        """Translates `places`, which are indexes among the operations of this request, to ordinals in the batch. An index
-        that is out of range becomes -1.
-        """
+        """Translates places in this request to ordinals in the batch. A place that is out of range becomes -1."""
         return [self.ordinals[at] if 0 <= at < len(self.ordinals) else -1 for at in places]
 
     def count_answer(self, peers: Peers, ordinals: Sequence[int]) -> Sequence[int]:
-        """Notes that the peer has answered for `ordinals`. An empty `ordinals` means all ordinals of this request. Returns
-        the ordinals that the peer had not answered before. Once all ordinals are answered, it removes the request from the
-        pending ones.
+        """Notes the peer's answer for `ordinals`, or for all if that is empty, and returns the new
+        ones. The last ends the request.
         """
         # hot path
         if not ordinals and self.missing is None:

@@ -41,19 +41,11 @@ _chunk_decoder = msgspec.msgpack.Decoder(Chunk)
 def encode_chunk(
     slots: Sequence[int], row_keys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
 ) -> bytes:
-    """Encodes a *chunk*: a batch of writes, as it is sent to a replica and appended to the commit log. The arguments are
-    parallel lists with one item for each write.
-    """
     return _chunk_encoder.encode((slots, row_keys, bases, records))
 
 
 def encode_rows(rows: Sequence[Row], offered: Container[int] = ()) -> bytes:
-    """Encodes one or more writes as a *chunk*, the bytes that are sent to a replica and appended to the commit log.
-
-    Each write is a tuple (slot, row key, base, record). The base is the checksum of the key's previous record. A large record
-    that was derived from the previous one is encoded as only the difference. If a write's index is in `offered`, its record
-    is replaced by a placeholder, with which the receiver can fetch the record.
-    """
+    """Encodes one or more writes, with a delta for a large record where possible, and a stub for the `offered` ordinals."""
     slots, row_keys, bases, records = zip(*rows, strict=True)
     if not offered and {bytes}.issuperset(map(type, records)):
         return encode_chunk(slots, row_keys, bases, records)
@@ -65,12 +57,7 @@ def encode_rows(rows: Sequence[Row], offered: Container[int] = ()) -> bytes:
 
 
 def encode_offers(rows: Sequence[Row]) -> bytes:
-    """Encodes a batch of writes for peers whose present records are unknown to this node.
-
-    Each write is a tuple (slot, row key, base, record). A large record is replaced by a placeholder, with which the receiver
-    can fetch the record. The base is the checksum of an older record, which the receiver may overwrite without a merge. A
-    write gets the base UNKNOWN if it has no base, or if its key is linearizable. The receiver always merges such a write.
-    """
+    """Encodes writes for peers whose records are unknown. A large record becomes a stub, with which the receiver fetches it."""
     slots, row_keys, bases, records = zip(*rows, strict=True)
     sent = [encoded_or_stub(record) for record in records]
     # An owner merges the record of a linearizable key, since it may have to keep a late write (V10).
@@ -82,9 +69,7 @@ def encode_offers(rows: Sequence[Row]) -> bytes:
 
 
 def decode_chunk(chunk: bytes) -> Chunk:
-    """Decodes a *chunk*, an encoded batch of writes, into parallel lists. Raises msgspec.DecodeError if the bytes are
-    malformed.
-    """
+    """Decodes a chunk. Raises msgspec.DecodeError if the bytes are malformed."""
     columns = _chunk_decoder.decode(chunk)
     if not len(columns.slots) == len(columns.row_keys) == len(columns.bases) == len(columns.records):
         raise msgspec.ValidationError("columns of a chunk differ in length")
@@ -92,15 +77,11 @@ def decode_chunk(chunk: bytes) -> Chunk:
 
 
 def has_several_rows(chunk: bytes) -> bool:
-    """Returns whether a *chunk*, an encoded batch of writes, has more than one write. It reads only the msgpack header of the
-    chunk's first list.
-    """
+    """Returns whether a chunk has more than one write, from the msgpack header of its first list."""
     # hot path
     return chunk[1] > 0x91
 
 
 def row_keys_in(chunk: bytes) -> list[bytes]:
-    """Returns the keys that are written by a *chunk*, an encoded batch of writes. It neither decodes nor copies the written
-    records.
-    """
+    """Returns the row keys of a chunk, without decoding or copying its records."""
     return _names_decoder.decode(chunk).row_keys

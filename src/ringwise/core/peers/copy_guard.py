@@ -60,9 +60,7 @@ OVERTAKING_MS = 5_000.0  # A Hello may arrive so long after a later disk mark. L
 
 @dataclass(eq=False, slots=True)
 class _Process:
-    """The running process of a peer, as known from the last Hello that this node has accepted from that peer. A Hello is the
-    first message on a link.
-    """
+    """The running process of a peer, as its last accepted Hello describes it."""
 
     id: bytes
     origin: Origin  # This and the epoch are those of its last Hello.
@@ -79,23 +77,12 @@ class _Process:
         return any(link.connected() for link in self.links)
 
     def outlives(self, rival: bytes) -> bool:
-        """Returns whether this process has answered a question that was sent after the Hello of `rival`. `rival` is the id of
-        a second process that claims to be the same member. Such an answer proves that both processes run at once.
-        """
+        """Returns whether this process has answered a question sent after the Hello of `rival`, which proves that both run."""
         return self.rivals.get(rival, inf) <= self.answered
 
 
 class CopyGuard:
-    """Refuses links from processes that run on a copy of a member's data directory, and finds out if this node runs on a copy
-    (T9).
-
-    It judges by the *Hello*, the first message on a link. A Hello has the sender's process id, the *epoch* (version) of its
-    topology, and the *disk marks* that it knows. A disk mark is a value of a counter that each member saves every few seconds
-    and tells its peers. So an old copy lacks its member's latest disk mark. Disk marks are *in force* after `start`, once all
-    members run a release that can read them.
-
-    The guard refuses nothing before `start`. It calls `hold` with whether the operations of clients have to wait.
-    """
+    """Judges the Hellos of peers, from `start` on. It calls `hold` with whether the operations of clients have to wait."""
 
     def __init__(
         self,
@@ -138,31 +125,21 @@ class CopyGuard:
 
     @property
     def is_doubted(self) -> bool:
-        """Returns whether some peer has not accepted this node yet, because that peer is still checking for a second process
-        with this node's id.
-        """
+        """Returns whether some peer is still checking for a second process with this node's id."""
         return bool(self._doubts)
 
     @property
     def is_starting(self) -> bool:
-        """Returns whether this node is still setting up its links after its start. That is so while it dials the members for
-        the first time, or while a peer checks whether this node is a copy. It is also so while this node reconnects to a peer
-        after such a check.
-        """
+        """Returns whether this node still dials the members for the first time, is doubted, or reconnects after a doubt."""
         return self._is_dialing or self.is_doubted or bool(self._relinking)
 
     def set_dialing(self, is_dialing: bool) -> None:
-        """Sets whether this node is still making its first attempts to connect to the other members. Clients have to wait
-        meanwhile.
-        """
         self._is_dialing = is_dialing
         self._changed.notify()
         self._update_hold()
 
     def origin(self) -> Origin | None:
-        """Returns the part of this node's Hello that lets peers check whether this node runs on a copy. Returns None before
-        `start`.
-        """
+        """Returns the part of this node's Hello by which peers tell it from a copy, or None before `start`."""
         if not self._id:
             return None
         linked = {node: each for node, each in self._processes.items() if self._holds_place(node)}
@@ -172,11 +149,8 @@ class CopyGuard:
         return Origin(self._id, self._disk_marks.lineage, ids, duplicates, self.heals(), addresses)
 
     def judge(self, hello: Hello, link: Link | None) -> Copy | None:
-        """Checks a peer's Hello for signs that the peer or this node runs on a copied directory. Returns the reason to close
-        the link, or None if the link is accepted.
-
-        If the Hello proves that this node runs on a copy, and this node has not served as part of the cluster yet, it sets
-        `verdict`. The node then has to stop.
+        """Returns the reason to close the link of a Hello, or None. If the Hello proves that this node runs on a copy, and the
+        node has not served yet, it sets `verdict`.
         """
         origin = hello.origin
         if origin is None or not self._id or self.verdict is not None:
@@ -207,9 +181,7 @@ class CopyGuard:
         return copy
 
     def believes(self, node: NodeId, address: tuple[str, int]) -> bool:
-        """Returns whether to trust that a gossip packet from `address` comes from the member `node`. While disk marks are in
-        force, this node must have accepted a Hello of that member with that address. Otherwise every packet is trusted.
-        """
+        """Returns whether a gossip packet from `address` can be trusted to come from the member `node`."""
         if not self._disk_marks.is_in_force:
             return True
         return self.verdict is None and node in self._processes and self._processes[node].address == address
@@ -224,9 +196,8 @@ class CopyGuard:
     # -- new members
 
     def apply_topology(self) -> None:
-        """Handles a change of the cluster's members. It sends each new member the last disk marks of all members, before the
-        new member learns that it has joined. If this node has just joined itself, it adopts the disk marks of the other
-        members instead.
+        """Sends each new member the last disk marks of all, before it learns that it has joined. A new
+        member adopts them instead.
         """
         new = self._disk_marks.apply_topology()
         was_member = self._is_member
@@ -245,14 +216,10 @@ class CopyGuard:
             self._admission = link.peer, message
 
     def _take_first_disk_marks(self) -> None:
-        """Adopts the last disk marks of the other members, now that this node has joined the cluster.
+        """Adopts the disk marks that the admitting member has sent, which come first because a seed may run on a copy.
 
-        It first adopts the disk marks that the admitting member has sent, because a seed node may run on a copy. That message
-        may be lost. So it takes any missing disk marks from the peers' Hellos, beginning with the Hello that has the newest
-        epoch.
-
-        Two peers contradict each other if each lacks a disk mark of its own that the other knows. A peer's Hello is skipped
-        if a peer with the same or a newer epoch contradicts it.
+        That message may be lost, so missing ones are taken from the peers' Hellos, the newest epoch first. A Hello is skipped if
+        it is forked from that of a peer whose epoch is at least as new.
         """
         if self._admission is not None:
             (peer, message) = self._admission
@@ -269,13 +236,10 @@ class CopyGuard:
                 self._adopt(node, lineage.known, process.origin.linked)
 
     def _adopt(self, peer: NodeId, known: dict[NodeId, DiskMark], linked: dict[NodeId, bytes]) -> None:
-        """Adopts from `known` the disk marks of the members for which this node has none yet. It then breaks the links to
-        those of these members that appear to run on a copy.
+        """Adopts the missing disk marks from those that `peer` knows, and breaks the links of members that then look like copies.
 
-        `peer` has sent `known` and `linked`. `linked` maps each member with which `peer` is connected to that member's
-        process id. A member in `linked` appears to be a copy if this node knows it by another process id. Any other member
-        appears to be a copy if its Hello lacks the adopted disk mark. That Hello may just be older than the disk mark, so the
-        member's next Hello is judged anew.
+        Such a member has another process than the one that is `linked` to the peer, or else its Hello lacks the disk mark. That
+        Hello may just be older, so the next one is judged anew.
         """
         for member, disk_mark in self._disk_marks.adopt(known).items():
             process = self._processes.get(member)
@@ -288,9 +252,7 @@ class CopyGuard:
     # -- judging
 
     def _judge_peer(self, hello: Hello, origin: Origin) -> Copy | None:
-        """Judges the Hello of a node whose id differs from this node's. Returns None if nothing suggests that either node
-        runs on a copy. Otherwise it returns a `Copy`, which names the suspected node, and whose class tells the reason.
-        """
+        """Judges the Hello of a node with another id than this one."""
         me = self._peers.me
         peer = hello.node
         topology = self._topology
@@ -311,12 +273,9 @@ class CopyGuard:
         return Outdated(me, topology.name_of(me)) if member == me else None
 
     def _may_be_overtaken(self, peer: NodeId, origin: Origin) -> bool:
-        """Returns whether a peer's Hello may lack the peer's last disk mark for a harmless reason: the disk mark was sent
-        later, but arrived first over another link.
+        """Returns whether a Hello may lack its sender's last disk mark only because that has overtaken it on another link.
 
-        That is assumed if the disk mark arrived within OVERTAKING_MS, unless this node last accepted a different process of
-        the peer. A machine that is restored from a snapshot with its memory keeps its process id, and so passes this test at
-        first. But that machine can send no new disk marks, so it soon fails the test.
+        A machine that is restored with its memory keeps its process id, and passes at first. But it sends no new disk marks.
         """
         process = self._processes.get(peer)
         now = self._peers.now
@@ -325,11 +284,7 @@ class CopyGuard:
         return now.now_ms - self._disk_marks.heard_ms(peer) < OVERTAKING_MS * now.slowness
 
     def _judge_twin(self, hello: Hello, origin: Origin) -> Copy | None:
-        """Judges a Hello that carries this node's own node id. Returns Duplicate if another process has sent it, and
-        otherwise None. The caller then lets the process stay that runs at the member's address in the topology.
-
-        It always returns None if this node is not a member, if it is the only member, or if disk marks are not in force.
-        """
+        """Judges a Hello with this node's own id. Of two such processes, the one at the recorded address stays."""
         members = self._topology.members
         member = members.get(hello.node)
         if origin.process == self._id or member is None or len(members) == 1 or not self._disk_marks.is_in_force:
@@ -405,10 +360,8 @@ class CopyGuard:
                 link.abort()
 
     def _expire(self) -> float:
-        """Handles the guard's deadlines that have passed, and returns the time of the next one.
-
-        It breaks the links of processes that have not proved in time that they still run. It stops waiting for peers that are
-        overdue in accepting this node or in reconnecting. It also clears old warnings about copies from the node's status.
+        """Breaks the links of silent processes, and ends the doubts and conditions that have lapsed.
+        Returns the next deadline.
         """
         now_ms = self._peers.now.now_ms
         members = self._topology.members

@@ -59,11 +59,7 @@ class _Samples(Receiver):
         self._peers.end_in_background(self.link.peer, self._id)
 
     def take(self) -> None:
-        """Adds a sample: the round-trip time of the last probe, or how long that probe has been waiting if it has no answer
-        yet.
-
-        Unless the last probe is still unanswered, it also prepares a new probe for `probe` to send.
-        """
+        """Adds the last probe's round-trip time or its wait so far as a sample. If it was answered, prepares the next probe."""
         now_ms = self._peers.now.now_ms
         if self._id:
             self.delays_ms.append(min(self._answered_ms, now_ms) - self._asked_ms)
@@ -87,10 +83,7 @@ class _Samples(Receiver):
 
     @property
     def frequent_ms(self) -> float:
-        """Returns a round-trip time that the link reaches both often and lately. That is the greatest time that at least
-        SLOW_SAMPLES samples reach, and that one of the last RECENT_SAMPLES samples reaches too. Returns 0 while there are
-        fewer than SLOW_SAMPLES samples.
-        """
+        """Returns the greatest round-trip time that SLOW_SAMPLES samples and a recent one reach, or 0 with too few samples."""
         delays_ms = list(self.delays_ms)
         if len(delays_ms) < SLOW_SAMPLES:
             return 0.0
@@ -98,11 +91,7 @@ class _Samples(Receiver):
 
 
 class PeerDelays:
-    """Finds the peers that answer much more slowly than others.
-
-    In rounds, it probes the *suspects*, which have lately been slow to answer, and a few other peers for comparison, the
-    *witnesses*.
-    """
+    """Finds the peers that answer much more slowly than others."""
 
     def __init__(self, peers: Peers, topology: Topology) -> None:
         self._peers = peers
@@ -119,8 +108,8 @@ class PeerDelays:
         return min(wanted_ms, ROUND_MS_MAX)
 
     def can_probe(self, peer: NodeId) -> bool:
-        """Returns whether the peer is in this node's data centre, is connected, and is not considered dead. Peers in other
-        data centres are not probed, because they are always slower.
+        """Returns whether the peer is linked, not dead, and in this data centre. Those of other data
+        centres are always slower.
         """
         peers = self._peers
         topology = self._topology
@@ -128,9 +117,7 @@ class PeerDelays:
         return is_nearby and peer in peers.links and peer not in peers.dead
 
     def measure(self, suspects: Iterable[NodeId]) -> dict[NodeId, float]:
-        """Runs one round of probes of the suspects and the witnesses. Returns the peers that answer much more slowly than the
-        witnesses, each with its round-trip time in milliseconds.
-        """
+        """Runs one round of probes, and returns the delayed peers with their round-trip times in milliseconds."""
         witnesses = self._witnesses()
         self._keep_samples_of({*suspects, *witnesses})
         for samples in self._samples.values():
@@ -146,7 +133,6 @@ class PeerDelays:
         return {peer: delay_ms for peer, delay_ms in delays_ms.items() if delay_ms >= limit_ms}
 
     def stop(self) -> None:
-        """Stops probing, and forgets all measured round-trip times."""
         self._keep_samples_of(set())
         self.usual_ms = 0.0
         self.is_stalling = False
@@ -160,10 +146,8 @@ class PeerDelays:
             self._samples[peer] = _Samples(self._peers, links[peer])
 
     def _witnesses(self) -> list[NodeId]:
-        """Returns the peers with which suspects are compared: one member on each of a few other machines in this data centre.
-
-        Probes to members on this machine do not cross the network. So those members are chosen only if there is no other
-        machine.
+        """Returns one member on each of a few other machines here. Members on this machine count only
+        if there is no other one.
         """
         members = self._topology.members
         nearby = {node: machine_of(members[node]) for node in members if node not in self._topology.distant}

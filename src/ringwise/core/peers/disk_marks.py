@@ -37,18 +37,14 @@ PUBLISH_SAVES = 3 * (PUBLISHED_DISK_MARKS + 1)
 
 
 class DiskMarkFile(Protocol):
-    """The file in which a node keeps its own disk marks and those of its peers. A *disk mark* is a value of a counter that
-    each member saves every few seconds. An old copy of a data directory is recognised by lacking the latest one.
-    """
+    """The file in which a node keeps its own disk marks and those of its peers."""
 
     @property
     def lineage(self) -> Lineage:
         """Returns the disk marks that the file had when it was opened."""
 
     def save(self, lineage: Lineage) -> None:
-        """Writes the disk marks, and returns when they are durable. It blocks, so a worker thread calls it. It may raise
-        OSError.
-        """
+        """Writes the disk marks durably, or raises OSError. It blocks, so a worker calls it."""
 
 
 class _Waiter(NamedTuple):
@@ -57,17 +53,10 @@ class _Waiter(NamedTuple):
 
 
 class DiskMarks:
-    """Saves this node's disk marks, tells them to its peers, and stores the peers' disk marks.
-
-    A *disk mark* is a value of a counter that each member raises and saves every few seconds. An old copy of a data directory
-    is recognised by lacking the latest one. A *run* is an unbroken series of disk marks that one process makes. Disk marks
-    are *in force* after `start`, once all members run a release that can read them (T6). Before that, none are made.
-    """
+    """This node's disk marks and those of its peers. They are *in force* after `start`, once the format allows them (T6)."""
 
     def __init__(self, peers: Peers, topology: Topology, conditions: Conditions, compute: Callable[..., None]) -> None:
-        """Sets up the state, without any disk marks yet. `compute` runs a function in a worker thread, and then calls a
-        callback with the function's exception or None.
-        """
+        """`compute` runs a function in a worker, and then calls back with its exception or None."""
         self._may_begin = False  # The node has tried all members, and none of them doubts it.
         self._peers = peers
         self._topology = topology
@@ -94,10 +83,8 @@ class DiskMarks:
         self._tick_ms = self._save_ms = self._began_ms = 0.0
 
     def start(self, file: DiskMarkFile, random_bytes: Callable[[int], bytes]) -> None:
-        """Takes the saved disk marks from `file`, and starts the timer that makes new ones.
-
-        `random_bytes` makes the ids of runs. It must not keep its state in the process's memory, because a machine that is
-        restored from a snapshot would then repeat an id.
+        """Loads the saved disk marks, and begins to make new ones. `random_bytes` must not keep its state in this process,
+        because a machine that is restored from a snapshot would repeat the id of a run.
         """
         self._file = file
         self._random_bytes = random_bytes
@@ -116,16 +103,12 @@ class DiskMarks:
 
     @property
     def known(self) -> dict[NodeId, DiskMark]:
-        """Returns the last known disk mark of each member. This node's own entry is NO_DISK_MARK until this process has begun
-        a run.
-        """
+        """Returns the last disk mark of each member. This node's own is NO_DISK_MARK until this process has begun a run."""
         return self._known | {self._peers.me: self._saved.last if self._witnesses else NO_DISK_MARK}
 
     @property
     def publish_ms(self) -> float:
-        """Returns an estimate of the longest time that a call of `publish` takes on any member. The estimate follows from the
-        slowest of the members' last saves.
-        """
+        """Estimates, from the slowest of the members' last saves, the longest time that `publish` takes on any member."""
         return PUBLISH_SAVES * (max(self._save_took_ms.values()) + self._gap_ms) if self._save_took_ms else 0.0
 
     @property
@@ -137,13 +120,9 @@ class DiskMarks:
         self._changed.notify()
 
     def publish(self, then: Callable[[], None], asker: Hashable) -> None:
-        """Makes new disk marks, and calls `then` when all other members have stored them.
+        """Makes new disk marks, and calls `then` when all other members have stored them. It replaces an earlier call of `asker`.
 
-        From then on, every member refuses any copy of this node's data directory that was made before the call. Tombstone
-        collection needs that, because such a copy could bring deleted keys back (V8).
-
-        The call replaces an unfinished call with the same `asker`. If disk marks are not in force, or there is no other
-        member, it calls `then` at once.
+        From then on, every member refuses older copies of this directory, which could bring deleted keys back (V8).
         """
         if not self.is_in_force or len(self._topology.members) == 1:
             then()
@@ -154,9 +133,7 @@ class DiskMarks:
         self._changed.notify()
 
     def ask(self, link: Link) -> int:
-        """Sends this node's last disk mark over a link, and asks the peer for a reply. Returns the serial number of the
-        request, which the reply repeats.
-        """
+        """Tells a peer this node's last disk mark, and returns the number that its reply will repeat."""
         self._number += 1
         disk_mark = self._saved.last if self._witnesses else NO_DISK_MARK
         awaited = (self._first, *(each.counter for each in self._waiters.values()))
@@ -222,8 +199,8 @@ class DiskMarks:
             self._changed.notify()
 
     def _go_on(self) -> float:
-        """Sends this node's last disk mark to the peers that need it, and begins a save if one is due. It also calls back the
-        callers of `publish` whose disk marks all members have stored. Returns when to call this again.
+        """Tells the last disk mark, ends the calls of `publish` that are done, and begins a due save.
+        Returns when to run again.
         """
         peers = self._peers
         now_ms = self._peers.now.now_ms
@@ -248,12 +225,9 @@ class DiskMarks:
         return self._save_ms if now_ms < self._save_ms < self._tick_ms else self._tick_ms
 
     def _next_witnesses(self) -> list[Link]:
-        """Returns the witnesses of the run to which this node's next disk mark will belong, or [] if no disk mark may be made
-        yet. The *witnesses* of a run are the links that were up when the run began.
+        """Returns the *witnesses* of the next disk mark's run, the links that stood when the run began, or [] if it has to wait.
 
-        The present run continues if a peer has answered over one of its witnesses since the last disk mark. A new run can
-        begin only when all old witnesses are down, and a majority of the cluster or of this data centre has answered. The
-        present links are then its witnesses.
+        The present run goes on if a witness has answered since the last disk mark. A new one needs all old witnesses to be down.
         """
         peers = self._peers
         if any(self._answered.get(link.peer) is link for link in self._witnesses):
@@ -266,9 +240,7 @@ class DiskMarks:
         return list(links.values()) if may_begin_run(peers.me, answered, datacenter_of) else []
 
     def _save(self) -> None:
-        """Begins to write the file of disk marks in a worker thread. It does so only if a new disk mark of this node is due,
-        or if disk marks of peers have to be stored.
-        """
+        """Begins to write the file if a new disk mark of this node is due, or if those of peers have to be stored."""
         assert self._file is not None
         lineage = self.lineage
         witnesses = self._next_witnesses() if self._wanted > lineage.last.counter else []
@@ -284,10 +256,7 @@ class DiskMarks:
             self._compute(partial(self._file.save, lineage), partial(self._finish_save, lineage, witnesses))
 
     def _finish_save(self, lineage: Lineage, witnesses: list[Link], error: BaseException | None) -> None:
-        """Handles the end of a write of `lineage` to the file of disk marks. After a success, this node may tell its new disk
-        mark, and it answers the peers that wait for their disk marks to be stored. After an OSError, it shows a warning in
-        the node's status.
-        """
+        """After a save, lets the new disk mark be told, and answers the peers that wait. After an OSError, sets a condition."""
         self._is_saving = False
         self._changed.notify()
         if isinstance(error, OSError):

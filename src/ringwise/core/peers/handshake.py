@@ -20,9 +20,7 @@ from ringwise.core.turn_clock import TurnClock
 
 
 class Handshake:
-    """Makes this node's Hello, the first message on a link between two nodes, and checks the Hellos of peers. An *epoch* is
-    the version number of the cluster's topology.
-    """
+    """Makes this node's Hello, and checks those of peers."""
 
     def __init__(
         self,
@@ -45,10 +43,8 @@ class Handshake:
         self._now = now
 
     def hello(self) -> Hello:
-        """Returns this node's Hello.
-
-        The Hello has the last epoch that this node has saved to disk, which may not be the newest that it knows. Peers take
-        that epoch as proof that this node will still have that topology after a crash (`Paxos.has_document`).
+        """Returns this node's Hello. It has the last saved epoch, because peers rely on that after a
+        crash (`Paxos.has_document`).
         """
         document = self._topology.document
         cluster = document.cluster if document is not None else b""
@@ -68,11 +64,7 @@ class Handshake:
         )
 
     def check_hello(self, hello: Hello, link: Link | None = None) -> str | Copy | None:
-        """Checks a peer's Hello. Returns the reason to close the link, or None if the peer is accepted.
-
-        From an accepted Hello, this node learns the peer's epoch, and the newest data format that the peer can read. It also
-        advances its hybrid logical clock to the peer's timestamp.
-        """
+        """Returns the reason to close a link, or None. From an accepted Hello, it takes the peer's epoch, format and stamp."""
         if hello.version != messages.PROTOCOL_VERSION:
             return f"it speaks protocol version {hello.version}, this node {messages.PROTOCOL_VERSION}: {UPGRADE}"
         document = self._topology.document

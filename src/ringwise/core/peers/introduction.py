@@ -22,15 +22,9 @@ from ringwise.core.peers.messages import Hello, NodeId
 
 
 class Introduction:
-    """Keeps a node that starts at a new address from linking with its cluster, until there is proof that the node is meant to
-    be in that cluster.
+    """Decides whether a node that has moved may link with its cluster, from the Hellos that `CopyGuard` has accepted.
 
-    The proof is called an *introduction*. There are three kinds: a seed node is an established member, a seed node has a link
-    to one, or an established member dials this node. A member is *established* if it runs at the address that the cluster's
-    topology has for it.
-
-    A *Hello* is the first message on a link. The class gets only Hellos that `CopyGuard` has accepted. It refuses no link
-    before `require` is called.
+    A member is *established* if it runs at its address in the topology. No link is refused before `require` is called.
     """
 
     def __init__(self, member: Member, topology: Topology) -> None:
@@ -44,7 +38,6 @@ class Introduction:
 
     @property
     def recorded_address(self) -> tuple[str, int]:
-        """Returns the address that the cluster's topology has for this node."""
         return self._topology.members.get(self._member.id, self._member).address
 
     @property
@@ -56,11 +49,7 @@ class Introduction:
         return any(member.address == address for member in self._topology.members.values())
 
     def note_seed(self, hello: Hello) -> None:
-        """Remembers the process ids in a seed node's Hello: that of the seed, and those of the peers to which the seed has
-        links.
-
-        If the seed is an established member, this node no longer needs an introduction.
-        """
+        """Remembers the process of a seed, and those to which it has links. An established seed is an introduction."""
         if hello.origin is not None and hello.node != self._member.id:
             self._known_to_seeds[hello.node] = {hello.origin.process, *hello.origin.linked.values()}
             self.admits(hello)
@@ -71,10 +60,8 @@ class Introduction:
             self._is_required = False
 
     def admits(self, hello: Hello) -> bool:
-        """Returns whether this node may link with the sender of a Hello.
-
-        While this node needs an introduction, it may not link with an established member, unless that member's process is a
-        seed, or has a link to a seed. In that case, this node needs no introduction from now on.
+        """Returns whether this node may link with the sender of a Hello. An established member that a
+        seed knows is an introduction.
         """
         if not self.is_pending or hello.origin is None or not self._is_established(hello):
             return True
@@ -83,9 +70,8 @@ class Introduction:
         return not self._is_required
 
     def _is_established(self, hello: Hello) -> bool:
-        """Returns whether the sender of a Hello is an established member other than this node. A sender at another member's
-        address in the topology also counts, if it already has links to members. Such a sender is not waiting for an
-        introduction itself.
+        """Returns whether another established member has sent the Hello. One at another member's
+        address counts if it has links.
         """
         if hello.origin is None or not hello.cluster or hello.node == self._member.id:
             return False

@@ -70,12 +70,7 @@ class _Reader:
 
 
 class KeptReplies:
-    """Transfers long replies piece by piece, from the node that has run a command to the node of the client. It implements
-    both sides.
-
-    The first node keeps the reply's *source*, a function that produces the next piece. It sends a *ticket* instead of the
-    reply. The client's node then asks for each piece with that ticket.
-    """
+    """Both sides of the transfer of long replies. A reply's *source* is a function that produces its next piece."""
 
     def __init__(self, peers: Peers, timeout_ms: float, started_ms: int) -> None:
         self._peers = peers
@@ -99,11 +94,8 @@ class KeptReplies:
         self.kept.pop(ticket_in(ticket).name, None)
 
     def serve(self, link: Link, message: GetPiece) -> None:
-        """Answers another node's request for the next piece of a kept reply. It sends an error if the reply is no longer
-        kept.
-
-        Every request restarts the timeout after which the reply is dropped. A request for any piece but the next one does
-        only that, and gets no answer.
+        """Sends the next piece, or an error if the reply is gone. A request for any other piece only
+        keeps the reply for longer.
         """
 
         def send(piece: bytes | Failure) -> None:
@@ -123,10 +115,7 @@ class KeptReplies:
     # -- at the node of the client
 
     def open(self, ticket: Ticket, is_wanted: Callable[[], bool]) -> Source:
-        """Returns a source that gets the pieces of a ticket's reply from the node that keeps it.
-
-        That node is told to keep the reply as long as `is_wanted` returns True.
-        """
+        """Returns a source for the reply of a ticket. Its owner is told to keep the reply as long as `is_wanted` returns True."""
         if ticket.owner == self._peers.me and (kept := self.kept.pop(ticket.name, None)):
             return kept.source
         self._readers.append(reader := _Reader(self, ticket, is_wanted, self._now.now_ms))
@@ -152,11 +141,8 @@ class KeptReplies:
         then(piece)
 
     def _check(self) -> float:
-        """Handles the timeouts of both sides, and returns the time of the next check.
-
-        It drops the kept replies for which no node has asked lately. It fails this node's requests for pieces if they are
-        overdue or their link is gone. It also asks other nodes to go on keeping the replies that this node's clients still
-        want.
+        """Drops unwanted replies, fails overdue requests, and asks owners to keep what is still wanted.
+        Returns when to run again.
         """
         now_ms = self._now.now_ms
         old_ms = now_ms - KEPT_TIMEOUTS * self._timeout_ms * self._now.slowness

@@ -10,9 +10,7 @@ from ringwise.core.peers.messages import Answer, NodeId
 
 
 class Link(Protocol):
-    """A connection to a peer. `outbox` collects encoded messages during a *turn*, one iteration of the event loop. They are
-    sent in order at the end of that turn.
-    """
+    """A connection to a peer. `outbox` collects the frames of a turn, which are sent in order at its end."""
 
     peer: NodeId
     outbox: list[bytes]
@@ -46,9 +44,7 @@ class Receiver(Protocol):
 
 
 class Request:
-    """A request that was sent to a peer with a deadline. This object receives the peer's answers, or is told that none will
-    come.
-    """
+    """A request with a deadline. It receives the peer's answers, or is told that none will come."""
 
     __slots__ = ()
 
@@ -60,12 +56,7 @@ class Request:
 
     @property
     def origin_id(self) -> int:
-        """Returns the request id that was assigned when the work behind this request began. By default, that is `id`. A
-        request that is sent later for a batch of operations returns the id of the batch.
-
-        Tombstone collection waits for all work that began up to some id. This property lets it wait for such later requests
-        too (V8).
-        """
+        """Returns the id with which the request's work began. Tombstone collection waits for all work up to some id (V8)."""
         return self.id
 
     @property
@@ -86,12 +77,8 @@ class Request:
         """Handles the news that the peer will not answer, because the link broke or the request was not sent in time."""
 
     def not_sent(self, peer: NodeId) -> None:
-        """Handles the news that the request will never be sent. It was still in this node's queue for the peer when the peer
-        became unavailable.
-        """
+        """Handles the news that the peer became unavailable while the request was still in its queue."""
         self.lost(peer)
 
     def forgotten(self, peer: NodeId) -> None:
-        """Handles the news that this node has stopped waiting for the answer, because the request was unanswered for two
-        request timeouts.
-        """
+        """Handles the news that this node has stopped waiting for the answer, after two request timeouts."""

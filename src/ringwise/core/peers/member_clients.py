@@ -24,22 +24,14 @@ class MemberClients:
         self._answer: Callable[[Connections], tuple[int, str]] = lambda _: (0, "")
 
     def serve(self, answer: Callable[[Connections], tuple[int, str]]) -> None:
-        """Sets `answer` as the function that answers other members' questions about this node's client connections.
-
-        `answer` gets a filter and an action. It returns how many connections match the filter, and their lines as CLIENT LIST
-        shows them.
-        """
+        """Sets the function that gives other members the number of matching connections, and their lines of CLIENT LIST."""
         self._answer = answer
 
     def receive(self, link: Link, message: AskClients) -> None:
         self._peers.post(link, encode(ClientsReply(message.id, *self._answer(message.connections))))
 
     def ask(self, connections: Connections, done: Done) -> None:
-        """Asks the other members that are up about their client connections that match the filter `connections`.
-
-        It calls `done` when all have answered, or after a request timeout. `done` gets the answers, and whether any answer is
-        missing.
-        """
+        """Asks the members that are up. Calls `done` when all have answered, or after a request timeout."""
         peers = self._peers
         members = peers.up(self._topology.members)
         if not members:

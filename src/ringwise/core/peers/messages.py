@@ -367,9 +367,7 @@ class GetDigests(_Request, frozen=True, tag=12):
 
 
 class DigestsReply(Answer, frozen=True, tag=13):
-    """Lists the keys that a replica has in a requested range up to `end`, in no order, each with a checksum (*digest*) of its
-    record. `digests` has the digests concatenated, in the order of `row_keys`.
-    """
+    """The keys that a replica has in the range up to `end`, in no order. `digests` has their digests in one string."""
 
     end: int
     row_keys: list[bytes]
@@ -385,7 +383,6 @@ class DigestsReply(Answer, frozen=True, tag=13):
         return len(self.digests) == DIGEST_BYTES * len(self.row_keys)
 
     def by_row(self) -> dict[bytes, bytes]:
-        """Returns the digests in a dictionary by row key."""
         at = range(0, len(self.digests), DIGEST_BYTES)
         return {row_key: self.digests[i : i + DIGEST_BYTES] for row_key, i in zip(self.row_keys, at, strict=True)}
 
@@ -1073,9 +1070,7 @@ decode = _message_decoder.decode  # for the body of a frame
 
 
 def encode_large(write: Write) -> LargeFrame:
-    """Encodes a Write message for sending to a peer. The result consists of several buffers, so that the large payload
-    `write.chunk` is not copied.
-    """
+    """Encodes a write as several buffers, so that its large chunk is not copied."""
     body = _encode(msgspec.structs.replace(write, chunk=b""))
     tail = _encode(write.owner) + _encode(write.span)
     return LargeFrame(body[: -len(tail) - len(_encode(b""))], bytes_header(write.chunk), write.chunk, tail)

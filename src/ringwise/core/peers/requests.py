@@ -30,16 +30,6 @@ OVERDUE_SHARE = 0.05  # of a request timeout: between two looks at a peer that h
 
 
 class Peers:
-    """This node's links to the other members. It sends requests, passes each answer to its request, and knows which members
-    are up.
-
-    A *frame* is an encoded message. Frames are sent at the end of the *turn*, the present iteration of the event loop. Each
-    peer has a flow-control *window*, which queues large requests while too many bytes are unanswered (window.py).
-
-    A peer is *late* while its oldest unanswered request is past the deadline, or while it ignores probes. A peer is *dead* if
-    gossip says that it has failed or left. A peer is *up* if it is connected, and neither late nor dead.
-    """
-
     # What each request uses. Python finds attributes more slowly if more than 30 of them are not in slots.
     __slots__ = ("__dict__", "_outstanding", "_queues", "_timer", "_unsent", "last_id", "links", "me", "now", "sent_to")
 
@@ -86,7 +76,6 @@ class Peers:
         self._slow_answers: defaultdict[NodeId, deque[tuple[float, float]]] = defaultdict(lambda: deque(maxlen=8))
 
     def next_id(self) -> int:
-        """Returns a request id that this process has not used before."""
         self.last_id += 1
         return self.last_id
 
@@ -96,8 +85,8 @@ class Peers:
         return self._config.request_timeout_ms * self.now.timeout_factor
 
     def hedge_ms(self, nodes: Iterable[NodeId]) -> float:
-        """Returns how long to wait for an answer from these nodes before asking further ones. That is longer while this node
-        is slow itself, and if one of them is in another data centre.
+        """Returns how long to wait for these nodes before asking others: longer if this node is slow,
+        or one of them is distant.
         """
         way_ms = max((self.round_trips_ms.get(node, 0.0) for node in nodes if node in self._distant), default=0.0)
         return self._config.hedge_ms * self.now.slowness + way_ms
@@ -115,16 +104,13 @@ class Peers:
         return bool(self._outstanding.get(peer))
 
     def has_pending(self, last_id: int) -> bool:
-        """Returns whether any request is still queued or unanswered whose work began with a request id up to `last_id`
-        (`Request.origin_id`). Requests without a deadline do not count.
-        """
+        """Returns whether a request with a deadline and an `origin_id` up to `last_id` is still queued or unanswered."""
         sent = (request for requests in self._outstanding.values() for request in requests.values())
         return any(request.origin_id <= last_id for request in sent) or any(
             window.has_request(last_id) for peer in self._queues for window in self._windows[peer]
         )
 
     def unanswered(self, peer: NodeId) -> Iterable[Request]:
-        """Returns the requests that a peer has not answered yet, the oldest first. The peer must have a link."""
         return self._outstanding[peer].values()
 
     def post(self, link: Link, frame: bytes) -> None:
@@ -135,19 +121,14 @@ class Peers:
         link.outbox.append(frame)
 
     def post_over_any_link(self, peer: NodeId, message: Message) -> None:
-        """Sends a message to a peer over a link that either node has dialled. The message is lost if no such link is open and
-        has room in its buffer.
-        """
+        """Sends a message over a link that either node has dialled. It is lost if no such link is open and has room."""
         for link in (self.links.get(peer), self.incoming.get(peer)):
             if link is not None and link.ready():
                 self.post(link, encode(message))
                 return
 
     def ask(self, peer: NodeId, request: Request, frame: Frame) -> bool:
-        """Sends a request to a peer, in this turn or when the peer has room for it (B3).
-
-        Returns False if the request cannot be sent. Then there will be no answer.
-        """
+        """Sends a request, in this turn or when the peer has room (B3). Returns False if it cannot, and then no answer comes."""
         # hot path
         link = self.links.get(peer)
         if link is None:
@@ -189,12 +170,9 @@ class Peers:
         self._timer.after(self._quiet_ms)
 
     def congested(self, slow: Container[NodeId] = ()) -> bool:
-        """Returns whether so many requests are backed up for some live peer that this node should stop reading from its
-        busiest clients.
+        """Returns whether so many requests wait for some live peer that this node should stop reading from its busiest clients.
 
-        Two kinds of backed-up writes do not count, because no client waits for them. The first are writes to another data
-        centre (R10). The second are writes to a member in `slow`, if no operation needs the answer to that member's oldest
-        request any more (R6).
+        Writes that no client waits for do not count: those to other data centres (R10), and unneeded ones to `slow` members (R6).
         """
         high = self._config.queue_bytes_high
         for peer in self._with_windows - self._unavailable:
@@ -208,7 +186,6 @@ class Peers:
         return False
 
     def full(self, peer: NodeId) -> bool:
-        """Returns whether so many bytes are queued for the peer that it gets no more requests."""
         most = self._config.queue_bytes_max
         return peer in self._queues and any(window.queued_bytes >= most for window in self._windows[peer])
 
@@ -232,12 +209,8 @@ class Peers:
                 self._queues.discard(peer)
 
     def _has_turn(self, peer: NodeId, request: Request, frame: Frame) -> bool:
-        """Returns whether a queued request may be sent now. Only a *huge* request, of HUGE_BYTES or more, to a peer in this
-        data centre may have to wait.
-
-        Huge requests are sent one at a time. So a huge request waits while the previous one is unanswered, but at most for
-        WAIT_SHARE of a request timeout. When this method lets a huge request pass, it records that request as the one under
-        way.
+        """Returns whether a queued request may go now, and notes a huge one as under way. Within a data centre, a huge request
+        waits for the answer to the one before, but at most for WAIT_SHARE of a request timeout.
         """
         if len(frame) < HUGE_BYTES or peer in self._distant:
             return True
@@ -249,11 +222,7 @@ class Peers:
         return True
 
     def ask_in_background(self, link: Link, request_id: int, receiver: Receiver, frame: bytes) -> None:
-        """Sends a request without a deadline. This suits requests that may take long, such as those for which the peer has to
-        read its disk.
-
-        `receiver` gets the answers, and is not told if none comes. Such a request never makes the peer late.
-        """
+        """Sends a request without a deadline, which never makes the peer late. `receiver` is not told if no answer comes."""
         self._background[link.peer, request_id] = receiver
         self.post(link, frame)
 
@@ -262,9 +231,7 @@ class Peers:
         self._background.pop((peer, request_id), None)
 
     def receive(self, link: Link, answer: Answer) -> None:
-        """Passes a peer's answer to the request with the same id. Ignores the answer if this node no longer waits for that
-        request.
-        """
+        """Passes a peer's answer to the request with the same id, if that still waits."""
         # hot path
         peer = link.peer
         if peer in self._outstanding:
@@ -276,9 +243,7 @@ class Peers:
                 receiver.answer(link, answer)
 
     def answered(self, peer: NodeId, request_id: int) -> None:
-        """Stops waiting for a request, and frees its room in the peer's window. If the answer was slow, it records the wait
-        for the slow log and for the detection of slow peers.
-        """
+        """Stops waiting for a request, frees its room in the peer's window, and records the wait if the answer was slow."""
         # hot path
         if peer in self._outstanding:
             request = self._outstanding[peer].pop(request_id, None)
@@ -305,11 +270,7 @@ class Peers:
             self._windows[peer][request.nested].end(request.id)
 
     def waited_ms(self, peer: NodeId, since_ms: float) -> float:
-        """Returns for how many milliseconds since `since_ms` this node has been waiting for answers of the peer.
-
-        It counts only the waits for the peer's last few slow answers, and for the peer's oldest unanswered request.
-        Overlapping waits count once.
-        """
+        """Returns for how long since `since_ms` this node has waited for the peer's last slow answers and its oldest request."""
         oldest = next(iter(self._outstanding.get(peer, {}).values()), None)
         waits = [*self._slow_answers.get(peer, ()), *([(oldest.started_ms, self.now.now_ms)] if oldest else ())]
         total_ms = 0.0
@@ -351,16 +312,11 @@ class Peers:
 
     @property
     def has_just_lost_link(self) -> bool:
-        """Returns whether, within the last request timeout, this node has started or has lost its link to a peer that was up.
-
-        If so, the missing links may be back in a moment. A caller that reaches too few replicas may then retry instead of
-        failing at once.
-        """
+        """Returns whether this node has started or lost a link within the last request timeout, so that a retry may succeed."""
         is_breaking = not all(link.connected() or peer in self._unavailable for peer, link in self.links.items())
         return is_breaking or self.now.now_ms < self._lost_ms + self._config.request_timeout_ms
 
     def set_dead(self, dead: Iterable[NodeId]) -> None:
-        """Replaces the set of members that gossip calls dead or left."""
         self.dead = frozenset(dead)
         self._unavailable = self.late | self.dead
         self.timers.wake_all()
@@ -377,10 +333,8 @@ class Peers:
         return link is not None and peer not in self._unavailable and link.connected()
 
     def may_answer(self, peer: NodeId) -> bool:
-        """Returns whether a peer has a link and is not dead, even if it is late.
-
-        A late peer may still answer, because after a network partition, TCP can take seconds to resume on a link that has
-        stayed open.
+        """Returns whether a peer has a link and is not dead. A late one counts, as TCP takes seconds to
+        resume after a partition.
         """
         return peer == self.me or (peer in self.links and peer not in self.dead)
 
@@ -394,9 +348,7 @@ class Peers:
         return doubtful
 
     def is_free(self, peer: NodeId) -> bool:
-        """Returns whether background work can send the peer a request without delaying other requests. That is so if the peer
-        is up, no request is queued for it, and the buffer of its link has room.
-        """
+        """Returns whether background work can send the peer a request without delaying other requests."""
         return self.is_up(peer) and peer not in self._queues and (peer == self.me or self.links[peer].ready())
 
     def up(self, owners: Iterable[NodeId]) -> list[NodeId]:
@@ -404,11 +356,9 @@ class Peers:
         return [owner for owner in owners if owner != self.me and self.is_up(owner)]
 
     def _find_late(self) -> float:
-        """Updates which peers are late, and fails the queued requests of late and dead peers. Returns the time of the next
-        check.
+        """Updates which peers are late, and fails the queued requests of unavailable ones. Returns when to run again.
 
-        It also forgets each request that has been unanswered for two request timeouts, because the caller has given up by
-        then. Otherwise one lost answer would keep the peer late as long as the link is open.
+        It forgets a request after two timeouts, or one lost answer would keep its peer late as long as the link is open.
         """
         now_ms = self.now.now_ms
         timeout_ms = self._config.request_timeout_ms * self.now.timeout_factor
@@ -448,12 +398,7 @@ class Peers:
         return SOON if self._queues else due_ms
 
     def _waits_for_others(self, peer: NodeId, since_ms: float) -> bool:
-        """Returns whether a peer's answers are overdue only because the peer is waiting for other nodes. Such a peer does not
-        count as late.
-
-        That is assumed under two conditions. The peer has answered some request since `since_ms`. And all its unanswered
-        requests from before `since_ms` are `nested`, which means that the peer has to ask other nodes before it can answer.
-        """
+        """Returns whether a peer is not late after all: it has answered since `since_ms`, and all older requests are `nested`."""
         sent_ms = self._windows[peer][False].sent_ms
         return self.heard_ms.get(peer, -inf) >= since_ms and all(
             request.nested or sent_ms(request) >= since_ms for request in self._outstanding[peer].values()

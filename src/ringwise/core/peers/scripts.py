@@ -42,11 +42,8 @@ class _Texts(dict[bytes, bytes]):
 
 
 class Scripts:
-    """This node's cache of Lua scripts, which it shares with the other members. It also remembers how each script behaved
-    when it ran.
-
-    A *group* is a set of keys that are stored and locked together, such as the keys with one hash tag. `load`, `fetch` and
-    `flush` call back when all members that are up have answered, or are past the deadline.
+    """This node's cache of scripts, and how each has behaved in its last run. `load`, `fetch` and `flush` call back when all
+    members that are up have answered, or are past the deadline.
     """
 
     def __init__(self, peers: Peers, topology: Topology, now: TurnClock, later: Callable[[Work], None]) -> None:
@@ -92,9 +89,7 @@ class Scripts:
         self._crossing[xxh3_64_intdigest(text)] = written_keys
 
     def written_keys(self, text: bytes) -> Sequence[int]:
-        """Returns the indexes of the keys that the script wrote, as `note_crossing` last recorded them. That method is called
-        only for scripts that use keys of several groups. For any other script, the result is ().
-        """
+        """Returns the indexes of the keys that a script has last written across groups, or () for any other script."""
         return self._crossing.get(xxh3_64_intdigest(text), ())
 
     def load(self, text: bytes, done: Callable[[], None]) -> None:

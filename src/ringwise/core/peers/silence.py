@@ -35,9 +35,7 @@ def send_probe(peers: Peers, link: Link, request_id: int, receiver: Receiver, ep
 
 @dataclass(eq=False)
 class _Silence(Receiver):
-    """A period in which a peer answers nothing. This object also receives the answers to the probes that are sent to the peer
-    meanwhile.
-    """
+    """A period in which a peer answers nothing. It receives the answers to the probes."""
 
     link: Link
     id: int  # of its probes
@@ -92,11 +90,7 @@ class SilentPeers:
         return due_ms
 
     def _go_on(self, peer: NodeId, silence: _Silence) -> float:
-        """Sends the next probe to a peer that is not answering, if that probe is due. Returns when to call this again.
-
-        After half a request timeout without an answer, it tells the other members about the peer. After a whole timeout, it
-        adds the peer to `Peers.silent`.
-        """
+        """Probes a silent peer, tells the other members, or marks it as late, as each becomes due. Returns when to run again."""
         peers = self._peers
         now_ms = self._now.now_ms
         timeout_ms = self._config.request_timeout_ms * self._now.timeout_factor

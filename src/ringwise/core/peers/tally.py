@@ -19,13 +19,7 @@ from ringwise.core.peers.messages import NodeId
 
 
 class Tally(Struct, eq=False):
-    """Counts which nodes have answered for each operation of a batch, and reports an operation when it has a quorum of `need`
-    votes.
-
-    An operation is identified by its *ordinal*, its index in the batch. A replica's answer is normally one *vote*. Some
-    answers count less, such as that of a node that is still copying its data. A node's answer counts the same for all
-    ordinals.
-    """
+    """The answers for each ordinal of a batch. A node's answer has the same vote for all ordinals."""
 
     _sets: Sequence[Replicas]  # of each ordinal
     need: int
@@ -79,22 +73,19 @@ class Tally(Struct, eq=False):
 
     @property
     def is_uniform(self) -> bool:
-        """Returns whether one count still serves for the whole batch. That is so while every answer has covered all
-        ordinals, and no ordinal was closed with `close`.
+        """Returns whether one count still serves for the whole batch: each answer has covered all
+        ordinals, and none was closed.
         """
         return not self._lacking
 
     def _known(self, node: NodeId) -> Collection[int]:
-        """Returns the ordinals for which a node has answered. If they are stored as a list, it converts them to a set, for
-        quick look-ups.
-        """
+        """Returns the ordinals for which a node has answered, in a form that is quick to look up."""
         ordinals = self._answers[node]
         if isinstance(ordinals, list):
             ordinals = self._answers[node] = set(ordinals)
         return ordinals
 
     def answered(self, ordinal: int) -> set[NodeId]:
-        """Returns the nodes that have answered for this ordinal."""
         return {node for node in self._answers if ordinal in self._known(node)}
 
     def acknowledged(self, ordinal: int) -> int:
@@ -111,7 +102,6 @@ class Tally(Struct, eq=False):
         return True
 
     def is_open(self, ordinal: int) -> bool:
-        """Returns whether the ordinal still waits for answers: it has neither enough votes, nor was it closed."""
         return self.open > 0 and (not self._lacking or self._lacking[ordinal] > 0)
 
     def unreached(self) -> Sequence[int]:
@@ -120,10 +110,8 @@ class Tally(Struct, eq=False):
 
 
 def new_ordinals(missing: set[int], ordinals: Sequence[int]) -> list[int]:
-    """Removes `ordinals` from the set `missing`, and returns those that were in the set. An ordinal is the index of an
-    operation in a batch. `ordinals` has those that a peer has just answered, and an empty list means all.
-
-    An answer may arrive twice. The result leaves out such repeats, so that the caller counts each ordinal once.
+    """Removes the answered `ordinals`, or all if that is empty, from `missing`. Returns those that were
+    there, so each counts once.
     """
     fresh = [ordinal for ordinal in dict.fromkeys(ordinals or sorted(missing)) if ordinal in missing]
     missing.difference_update(fresh)

@@ -13,11 +13,7 @@ from ringwise.core.peers.requests import Peers
 
 
 def sync_topology(peers: Peers, topology: Topology, link: Link, reasons: Container[int]) -> None:
-    """Exchanges the cluster's topology with a peer that has refused a request for these `reasons`.
-
-    BEHIND means that the peer's topology is older, so this node sends its own. STALE means that this node's topology is
-    older, so this node asks for the peer's. Other reasons are ignored.
-    """
+    """Sends this node's document to a peer that has refused a request as BEHIND, or asks for the peer's after STALE."""
     if BEHIND in reasons and topology.document is not None:
         peers.post(link, encode(Learn(topology.document.encode())))
     if STALE in reasons:

@@ -14,11 +14,7 @@ from ringwise.core.status_conditions import Conditions
 
 
 class TopologyVotes:
-    """Sends the Paxos messages by which the members agree on changes of the topology. A message is sent only after the Paxos
-    state that it reports is on the disk.
-
-    `compute` runs a function in a worker thread, and then calls a callback with the function's exception or None.
-    """
+    """Sends the messages of `Paxos`. `compute` runs a function in a worker, and then calls back with its exception or None."""
 
     def __init__(
         self,
@@ -39,9 +35,7 @@ class TopologyVotes:
         topology.saved_epoch = topology.epoch
 
     def send(self) -> None:
-        """Sends the waiting Paxos messages. If the Paxos state has changed, a worker thread first saves it to disk, and the
-        messages leave afterwards (T3). Does nothing while such a save is under way.
-        """
+        """Sends the waiting messages, after saving the state if it has changed. Does nothing while a save is under way."""
         paxos = self._paxos
         if self._saving or not (paxos.dirty or paxos.outbox):
             return

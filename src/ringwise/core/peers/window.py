@@ -42,30 +42,24 @@ class Window:
         return bool(self._queue)
 
     def has_room(self) -> bool:
-        """Returns whether one more request may be sent. The size of that request is ignored, because otherwise a request
-        larger than the window could never be sent.
+        """Returns whether one more request may be sent. Its size is ignored, or one larger than the
+        window could never be sent.
         """
         return self.sent_bytes < self._bytes_max and not self._pause_runs
 
     @property
     def first(self) -> tuple[Request, Frame]:
-        """Returns the oldest request in the queue and its encoded message, without removing them."""
         return next(iter(self._queue.values()))
 
     def pause(self) -> None:
-        """Holds back the queued requests for a moment, so that small requests go first. `has_room` returns False until a
-        timer has called `shorten_pause` PAUSE_RUNS times.
-        """
+        """Holds the queue back until `shorten_pause` has been called PAUSE_RUNS times, so that small requests go first."""
         self._pause_runs = PAUSE_RUNS
 
     def shorten_pause(self) -> None:
         self._pause_runs = max(0, self._pause_runs - 1)
 
     def is_congested(self, queued_bytes_high: int) -> bool:
-        """Returns whether at least `queued_bytes_high` bytes are queued, or whether the unanswered bytes have reached three
-        times their limit.
-
-        Only a huge request can exceed the limit that far. A node works on a huge request for tens of milliseconds. With
+        """Returns whether too many bytes are queued, or unanswered. Only huge requests fill the window three times over, and with
         several under way, a small request would be delayed at every node that it passes.
         """
         return self.queued_bytes >= queued_bytes_high or self.sent_bytes >= 3 * self._bytes_max
@@ -75,7 +69,7 @@ class Window:
         return not self._keys.keys().isdisjoint(row_keys)
 
     def has_request(self, last_id: int) -> bool:
-        """Returns whether the queue has a request whose work began with a request id up to `last_id` (`Request.origin_id`)."""
+        """Returns whether the queue has a request with an `origin_id` up to `last_id`."""
         return any(request.origin_id <= last_id for request, _ in self._queue.values())
 
     def enqueue(self, request: Request, frame: Frame) -> None:
@@ -92,9 +86,7 @@ class Window:
         self.sent_bytes += size
 
     def sent_ms(self, request: Request) -> float:
-        """Returns the time at which a request was sent. That is later than `request.started_ms` if the request has waited in
-        the queue.
-        """
+        """Returns when a request was sent, which is later than `request.started_ms` if it has waited in the queue."""
         return self._sent.get(request.id, (0, request.started_ms))[1]
 
     def end(self, request_id: int) -> None:
@@ -104,7 +96,6 @@ class Window:
             self._remove(request_id)
 
     def clear(self) -> list[Request]:
-        """Empties the queue, and returns its requests."""
         return [self.dequeue()[0] for _ in range(len(self._queue))]
 
     def _remove(self, request_id: int) -> tuple[Request, Frame]:

@@ -41,18 +41,11 @@ class Subscriber(Protocol):
         """Sends an encoded message to the subscriber's client. It must not change any subscription before it returns."""
 
     def hears_events_of(self, label: str) -> bool:
-        """Returns whether the subscriber's user is permitted to get the keyspace notifications of a bucket (P5). `label` is
-        the text that identifies the bucket in channel names, as in `__keyspace@<label>__`.
-        """
+        """Returns whether the subscriber's user may get the key events of the bucket with this label (P5)."""
 
 
 class Broker:
-    """Delivers published messages to this node's subscribers, and exchanges messages and subscriptions with each peer.
-
-    A *feed* is the ordered exchange with one peer. A *topic* is a channel, a pattern or a shard channel. A peer is *silent*
-    if it has acknowledged nothing for a request timeout, and *dead* if gossip says so. A *key event* is a keyspace
-    notification. Its channel names the key's bucket by a *label*, as in `__keyspace@<label>__`.
-    """
+    """Delivers published messages to this node's subscribers, and exchanges messages and subscriptions with each peer."""
 
     def __init__(self, peers: Peers, topology: Topology, now: TurnClock, config: NodeConfig, started_ms: int) -> None:
         self.subscriptions = Subscriptions()
@@ -85,21 +78,14 @@ class Broker:
         self._announce(topic)
 
     def unsubscribe(self, subscriber: Subscriber, topic: bytes) -> None:
-        """Removes a subscriber from a topic to which it has subscribed, and tells the peers how many subscribers of the topic
-        remain on this node.
-        """
         del self._subscribers[topic][subscriber]
         self._announce(topic)
 
     def has_subscribers(self, topic: bytes) -> bool:
-        """Returns whether the topic has subscribers on this node."""
         return topic in self._subscribers
 
     def may_hear(self, label: str) -> bool:
-        """Returns whether a subscriber on any node may want the key events of the bucket with this label.
-
-        It also returns True while the subscriptions of some peer are unknown.
-        """
+        """Returns whether any node may have a subscriber of this bucket's key events, or its subscriptions are unknown."""
         return bool(self._unknown) or self.subscriptions.may_hear(label)
 
     def _announce(self, topic: bytes) -> None:
@@ -116,9 +102,7 @@ class Broker:
             self._peers.turn.asked |= turn_end.MESSAGES
 
     def confirm(self, done: Callable[[None], None]) -> None:
-        """Calls `done`, now or later, when all peers have acknowledged this node's present subscriptions. Dead and silent
-        peers are not awaited.
-        """
+        """Calls `done`, now or later, when the peers have acknowledged this node's present subscriptions."""
         if self._confirmations or not self._is_acknowledged(self._version):
             self._confirmations.append((self._version, done))
         else:
@@ -160,11 +144,7 @@ class Broker:
         return receivers
 
     def after_delivery(self, channels: Iterable[Channel], done: Callable[[], None]) -> None:
-        """Calls `done`, now or later, when the nodes with subscribers of these channels have got all messages that this node
-        has published so far.
-
-        Dead and silent nodes are not awaited.
-        """
+        """Calls `done` when the nodes with subscribers of these channels have got all messages so far, or are dead or silent."""
         counts = self.subscriptions.counts
         matching = self.subscriptions.matching
         nodes = {node for channel in channels for topic in matching(*channel) for node in counts[topic]}
@@ -187,7 +167,6 @@ class Broker:
         )
 
     def receivers(self, channel: bytes, sharded: bool = False) -> int:
-        """Returns how many known subscribers, on all nodes that are not dead, would get a message to this channel."""
         counts = self.subscriptions.counts
         return sum(self.total(counts[topic]) for topic in self.subscriptions.matching(channel, sharded))
 
@@ -206,17 +185,12 @@ class Broker:
 
     @property
     def dropped(self) -> int:
-        """Returns how many messages this node has given up sending to peers that were unreachable or too far behind. A
-        message counts once for each such peer, even if that peer had no subscriber for it.
-        """
+        """Returns how many messages this node has given up, counted once for each peer that was unreachable or too far behind."""
         return sum(feed.dropped for feed in self._feeds.values())
 
     def _deliver_all(self, topics: Iterable[bytes], message: Published, waited_ms: float) -> None:
-        """Delivers a message to this node's subscribers of these topics. It drops a repeated `expired` event, which arises
-        when several replicas of a key report the same expiry.
-
-        `waited_ms` is how long the message was queued at the publisher's node. Clients that subscribed well after the message
-        was published do not get it.
+        """Delivers a message that was queued for `waited_ms` at its publisher's node, except to clients that subscribed well
+        after it was published. A repeated `expired` event is dropped.
         """
         now_ms = self._now.now_ms
         event = message.event
@@ -235,10 +209,8 @@ class Broker:
     def deliver(
         self, topic: bytes, channel: bytes, message: bytes, published_ms: float = inf, on_all_ports: bool = True
     ) -> None:
-        """Pushes a message to this node's subscribers of a topic, except those that subscribed after `published_ms`.
-
-        Subscribers on the port for Redis Cluster clients get the message only if `on_all_ports` is true. A key event goes
-        only to users who may see the key's bucket.
+        """Pushes a message to those who subscribed by `published_ms`. Those on the cluster port get it
+        only with `on_all_ports`.
         """
         parts = [_KINDS[topic[:1]], *([topic[1:]] if topic.startswith(PATTERN) else []), channel, message]
         encoded: dict[int, bytes] = {}
@@ -254,11 +226,7 @@ class Broker:
     # -- peers
 
     def receive(self, link: Link, frame: FeedFrame) -> None:
-        """Handles what a peer's feed has sent. It applies the peer's changes of subscriptions, and delivers the peer's
-        published messages. It also resumes the clients that have waited for the peer's acknowledgement.
-
-        The sender may be a member that this node has not heard of yet. Former members are ignored.
-        """
+        """Handles a frame of a peer's feed, even if this node has not heard of that member yet. Former members are ignored."""
         if link.peer not in self._topology.former:
             self.meet_members()
             feed = self._feed(link.peer)
@@ -272,20 +240,13 @@ class Broker:
         self._deliver_all(filter(self.has_subscribers, topics), message, waited_ms)
 
     def paused(self) -> None:
-        """Handles the news that this node's process was suspended for a while. It asks all peers for their subscriptions
-        again, and restarts the timeouts after which they count as silent.
-        """
+        """After a pause of this process, asks all peers for their subscriptions again, and restarts their timeouts."""
         for feed in self._feeds.values():
             feed.resume()
         self._note(self._feeds.values())
 
     def hold(self, is_held: bool) -> None:
-        """Suspends sending to peers and confirming subscriptions to clients if `is_held` is true, and resumes both if it is
-        false.
-
-        The caller suspends them while key events are being turned on. Writes that began earlier publish no events, so a
-        subscription must not be confirmed until those writes have finished (core/events/audience.py).
-        """
+        """Suspends or resumes sending and confirming, while key events are being switched on (core/events/audience.py)."""
         if self._is_held and not is_held:
             self._peers.turn.asked |= turn_end.MESSAGES
             self._is_held = False
@@ -297,9 +258,7 @@ class Broker:
         return self._config.request_timeout_ms * self._now.slowness
 
     def _check_feeds(self) -> float:
-        """Handles the timeouts of all feeds, and returns when to call this again. If a peer has gone down or come back since
-        the last call, it asks that peer for its subscriptions again.
-        """
+        """Handles the timeouts of all feeds, and doubts those whose peers have gone or come back. Returns when to run again."""
         if not self._feeds and not self._epoch:
             return inf
         self.meet_members()
@@ -333,9 +292,7 @@ class Broker:
             self._timer.wake()
 
     def _note(self, feeds: Iterable[Feed]) -> None:
-        """Schedules these feeds for sending at the end of this iteration of the event loop. It also updates the list of peers
-        whose subscriptions are unknown.
-        """
+        """Schedules these feeds for sending at the end of the turn, and notes whether their subscriptions are known."""
         for feed in feeds:
             self.due[feed] = None
             self._peers.turn.asked |= turn_end.MESSAGES
@@ -347,8 +304,8 @@ class Broker:
                 self.subscriptions.on_listener()
 
     def _release(self) -> None:
-        """Resumes the waiting clients that may now continue. A client waits until the peers have acknowledged its
-        subscription, until the peers have got its messages, or until slow peers have caught up with the publishers.
+        """Resumes the clients whose subscriptions are acknowledged, whose messages are delivered, or
+        whose peers have caught up.
         """
         while self._confirmations and self._is_acknowledged(self._confirmations[0][0]):
             self._confirmations.popleft()[1](None)

@@ -10,10 +10,7 @@ REMEMBERED_MS = 45_000  # longer than an owner keeps an expiry, tries to confirm
 
 
 class DeliveredExpiries:
-    """Remembers the `expired` events that this node has delivered lately, so that it can drop repetitions.
-
-    The events are grouped by the second of their expiry, so that they are forgotten in small portions.
-    """
+    """The events, grouped by the second of their expiry, so that they are forgotten in small portions."""
 
     def __init__(self) -> None:
         self._seconds: dict[int, tuple[float, set[int]]] = {}  # the time of the last use, and hashes; in that order
@@ -28,9 +25,7 @@ class DeliveredExpiries:
         return is_first
 
     def forget_old(self, now_ms: float) -> float:
-        """Forgets the least recently used group of events, if it has been unused for REMEMBERED_MS. Returns when to call this
-        again.
-        """
+        """Forgets the least recently used group of events if it is old enough. Returns when to call this again."""
         for second, (used_ms, _) in self._seconds.items():
             if used_ms + REMEMBERED_MS < now_ms:
                 del self._seconds[second]

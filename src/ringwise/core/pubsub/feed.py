@@ -43,14 +43,9 @@ class _Sent(NamedTuple):
 
 
 class Feed:
-    """Exchanges subscriptions and published messages with one peer, in order and at most once.
+    """The exchange with one peer. A new session begins when either node restarts, or after a long silence.
 
-    Both travel in batches, which are numbered within a *session*. A new session begins when either node restarts, or after a
-    long silence. A *frame* is what one node sends the other at a time: an acknowledgement, and at most one batch. The peer is
-    *silent* if it has acknowledged nothing for a request timeout.
-
-    `run` is a number that differs for each start of this node. `own` has the number of this node's subscribers for each
-    channel or pattern.
+    `run` differs for each start of this node. `own` has the number of this node's subscribers for each topic.
     """
 
     def __init__(
@@ -95,11 +90,8 @@ class Feed:
 
     @property
     def is_known(self) -> bool:
-        """Returns whether this node knows all subscriptions that the peer has confirmed to its clients.
-
-        That has two conditions. The peer must have answered this node's latest request for its subscriptions. And this node's
-        topology must be at least as new as the peer's was when it answered, so that this node has a feed for each member that
-        the peer knew.
+        """Returns whether this node knows all subscriptions that the peer has confirmed to its clients. The peer must have
+        answered the latest question, and this node must have a feed for each member that the peer knew then.
         """
         return self._answered == self._asked and self.epoch >= self._answer_epoch
 
@@ -109,9 +101,7 @@ class Feed:
 
     @property
     def settled(self) -> int:
-        """Returns how many of the messages added to this feed need no more sending, counted from the oldest. Each of them was
-        acknowledged by the peer, was dropped, or had no subscriber at the peer.
-        """
+        """Returns how many of the oldest messages need no more sending, because they were acknowledged, dropped or not wanted."""
         return self._unacknowledged[0].start if self._unacknowledged else self.added - len(self._queue)
 
     def change(self, topic: bytes, count: int) -> None:
@@ -133,20 +123,14 @@ class Feed:
         self.added = len(other._queue)
 
     def doubt(self) -> None:
-        """Asks the peer for its latest subscriptions, because the peer may have confirmed some to its clients without waiting
-        for this node.
-
-        Queued messages wait until the peer has answered.
-        """
+        """Asks the peer for its subscriptions, which it may have confirmed without this node. Messages wait for the answer."""
         self._resend_ms = self._now.now_ms
         if self._peer_run:
             self._asked += 1
             self._has_news = True
 
     def resume(self) -> None:
-        """Handles the news that this node's process was suspended for a while. It asks the peer for its latest subscriptions.
-        It also restarts the wait for the peer's acknowledgement, because this node could receive none while it was suspended.
-        """
+        """After a pause of this process, restarts the wait for an acknowledgement, and doubts the peer's subscriptions."""
         if self._waits_since_ms < inf and not self.is_silent:
             self._waits_since_ms = self._now.now_ms
         self.doubt()
@@ -162,11 +146,7 @@ class Feed:
         return min(due_ms, self._now.now_ms + RESEND_MS) if self._owes_frame else due_ms
 
     def handle_timer(self, timeout_ms: float) -> bool:
-        """Drops messages that have waited too long, notes whether the peer is silent, and schedules unacknowledged batches
-        for resending.
-
-        After KEPT_MS of silence, it begins a new session. Returns whether the feed has something to send.
-        """
+        """Drops old messages, notes a silence, and schedules resending. Returns whether the feed has something to send."""
         now_ms = self._now.now_ms
         while self._queue and self._queue[0].at_ms < now_ms - KEPT_MS:
             self._take()
@@ -183,9 +163,8 @@ class Feed:
     # -- receiving
 
     def receive(self, frame: FeedFrame, deliver: Callable[[Published, float], None]) -> None:
-        """Handles a frame of the peer: takes its acknowledgement, and applies its batch if that is the next one in order.
-
-        `deliver` gets each new message, and the milliseconds for which it has waited at the peer.
+        """Takes the acknowledgement in a frame, and its batch if that is the next. `deliver` gets each
+        message and its wait in ms.
         """
         if not self._join(frame):
             return
@@ -210,10 +189,8 @@ class Feed:
             deliver(message, frame.sent_ms - message.at_ms)
 
     def _join(self, frame: FeedFrame) -> bool:
-        """Returns whether a received frame belongs to the present session. If the frame's session has a greater number, this
-        node first switches to that session.
-
-        If the frame shows that either node has restarted, this node begins a new session, and the result is False.
+        """Returns whether a frame belongs to the present session, after switching to a greater one. A
+        restart begins a new one.
         """
         if frame.session < self._session:
             self._owes_frame = True
@@ -251,10 +228,8 @@ class Feed:
     # -- sending
 
     def make_batches(self, version: int) -> None:
-        """Moves the queued subscription changes and published messages into numbered batches. It stops when the
-        unacknowledged batches reach WINDOW_BYTES. Messages for which the peer has no subscriber are left out.
-
-        `version` is the number of changes that this node's subscriptions have had so far.
+        """Moves changes and wanted messages into batches, up to WINDOW_BYTES. `version` counts the
+        changes of own subscriptions.
         """
         room = WINDOW_BYTES - self._unacknowledged_bytes
         while room > 0 and (self._has_news or self._changes or (self._queue and self.is_known)):
@@ -283,11 +258,8 @@ class Feed:
                 self._has_news = False
 
     def frames(self) -> Iterator[FeedFrame]:
-        """Yields a frame for each batch that is due to be sent, or one frame without a batch if the peer only needs an
-        acknowledgement.
-
-        A silent peer gets only the oldest unacknowledged batch, so that repeated sending does not fill the buffer of its
-        link.
+        """Yields a frame for each batch that is due, or a mere acknowledgement. A silent peer gets only the oldest batch, so that
+        resending does not fill its link.
         """
         end = min(1, len(self._unacknowledged)) if self.is_silent else len(self._unacknowledged)
         batches: list[FeedBatch | None] = [self._unacknowledged[at].batch for at in range(self._sent, end)]

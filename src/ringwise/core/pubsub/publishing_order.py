@@ -21,9 +21,7 @@ Leave: TypeAlias = Callable[[Iterable[Channel]], None]  # a step has ended, and 
 
 
 class Exclude(Protocol):
-    """Acquires a cluster-wide mutex, and then calls `start` with a function that releases it. This is `Mutexes.enter`
-    (core/leases/mutex.py).
-    """
+    """Acquires a cluster-wide mutex, and then calls `start` with a function that releases it (core/leases/mutex.py)."""
 
     def __call__(
         self, key: bytes, level: Level, bucket: Bucket, start: Callable[[Callable[[], None]], None]
@@ -31,22 +29,12 @@ class Exclude(Protocol):
 
 
 def mutex_name(group: bytes) -> bytes:
-    """Returns the name of the mutex that keeps the messages in order which scripts and transactions publish. There is one
-    mutex for each *group* of keys, such as the keys with one hash tag. The mutex's name is the group's name in braces.
-
-    The group also has a lease, whose name must be different. Without the braces, both names would be empty in a bucket whose
-    keys all form one group.
-    """
+    """Returns the name of a group's mutex. The braces tell it from the group's lease, also in a grouped bucket."""
     return b"{%b}" % group
 
 
 class PublishingOrder:
-    """Makes subscribers get messages in the order of the steps that published them, on whichever nodes the steps ran. A
-    *step* is an atomic update, such as a script or a MULTI.
-
-    Each *group* of keys, such as the keys with one hash tag, has a cluster-wide mutex. A step that publishes waits until this
-    node holds the mutex of the step's group.
-    """
+    """Lets the steps that publish wait until this node holds the mutex of their group."""
 
     def __init__(self, exclude: Exclude, broker: Broker) -> None:
         self._exclude = exclude
@@ -54,10 +42,8 @@ class PublishingOrder:
         self._waiting: dict[tuple[int, bytes, int], list[Callable[[Leave], None]]] = {}  # one for each connection
 
     def enter(self, key: bytes, level: Level, bucket: Bucket, start: Callable[[Leave], None]) -> None:
-        """Calls `start`, now or later, when this node holds the mutex of the key's group.
-
-        `start` runs the step, and gets a callback as its argument. When the step has finished, `start` must call that
-        callback with the channels to which the step has published.
+        """Calls `start` under the mutex of the key's group. It runs the step, and then calls its
+        argument with the channels used.
         """
         name = mutex_name(bucket.group_of(key))
         place = bucket.number, name, level.code

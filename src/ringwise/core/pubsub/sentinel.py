@@ -32,11 +32,7 @@ CANDIDATES = 2  # that are probed besides the named node, so that its successor 
 
 
 class Sentinel:
-    """Chooses the nodes that this node names as master and replica to Redis Sentinel clients, and tells subscribers when the
-    choice changes.
-
-    It regularly probes a few other members, the *candidates*. A node is *ready* if it reports that clients should use it.
-    """
+    """Chooses the master and the replica for Sentinel clients among a few probed *candidates*, and announces each change."""
 
     def __init__(self, peers: Peers, topology: Topology, now: TurnClock, broker: Broker, readiness: Readiness) -> None:
         self.switches = 0
@@ -57,21 +53,16 @@ class Sentinel:
         self._timer = peers.timers.add(self._go_on, broker.subscriptions.changed, self.events.subscriptions.changed)
 
     def ask(self, done: Callable[[Member | None], None]) -> None:
-        """Calls `done` with the ready node that clients should use as their master, or with None if no node is ready.
-
-        `done` is normally called at once. It is called later if no candidate is known to be ready, and some candidates have
-        not answered their first probe yet.
+        """Calls `done` with the master, or with None if no node is ready. It may first wait for the
+        answers to the first probes.
         """
         self._askers.append(done)
         self._is_in_use = True
         self._timer.run()
 
     def replica_of(self, named: Member) -> Member:
-        """Chooses and returns a ready node to name as the replica, which clients use for reads.
-
-        If possible, the replica differs from the master `named`. If one node had both roles and hung, a client would wait for
-        two timeouts. When the choice changes, subscribers are told that the previous replica is down, unless that is the
-        master or this node.
+        """Chooses a ready node as the replica, and announces the one before as down. It differs from the master `named` if
+        possible, or a client would wait for two timeouts when that node hangs.
         """
         members = self._topology.members
         before = self._replica
@@ -93,9 +84,7 @@ class Sentinel:
         return [] if at is None else members[at + 1 :] + members[:at]
 
     def _go_on(self) -> float:
-        """Probes the candidates if that is due, and chooses the master anew. Returns when to call this again, or infinity as
-        long as no client uses Sentinel.
-        """
+        """Probes the candidates if that is due, and chooses the master anew. Returns when to run again."""
         if not (self._is_in_use or self.events.subscriptions.counts or any(map(self._broker.has_subscribers, _TOPICS))):
             return inf
         if self._now.now_ms >= self._probe_ms:
@@ -131,9 +120,7 @@ class Sentinel:
         ]
 
     def _choose(self) -> None:
-        """Chooses the node to name as master, announces a change, and answers the waiting clients. It keeps the previous
-        choice while that node is ready.
-        """
+        """Chooses the master, announces a change, and answers the waiting clients."""
         members = self._topology.members
         alive = self._alive()
         before = self._named
@@ -155,10 +142,7 @@ class Sentinel:
             done(chosen)
 
     def _announce(self, before: Member, after: Member) -> None:
-        """Publishes `+sdown` for the old master and `+switch-master` for the new one.
-
-        Both are needed: most client libraries react to `+switch-master`, but node-redis reacts only to `+sdown`.
-        """
+        """Publishes both `+switch-master`, to which most client libraries react, and `+sdown`, which node-redis needs."""
         self.switches += 1
         for name in SERVICE_NAMES:
             self._publish(DOWN_CHANNEL, b"master %b %b" % (name, _address(before)))

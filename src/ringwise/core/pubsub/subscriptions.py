@@ -19,20 +19,15 @@ _EVENT_CHANNELS = b"__keyspace@", b"__keyevent@"  # the label of a bucket and `_
 
 
 def bucket_of_events(channel: bytes) -> str | None:
-    """Returns the label in a channel of keyspace notifications, such as `__keyspace@<label>__:key`. The label identifies a
-    bucket, as the database number does in Redis. Returns None for any other channel.
-    """
+    """Returns the bucket's label in a channel of key events, such as `__keyspace@<label>__:key`, or None for any other."""
     if not channel.startswith(_EVENT_CHANNELS):
         return None
     return channel.partition(b"@")[2].partition(b"__:")[0].decode("latin-1")
 
 
 def _start_of_events(topic: bytes) -> bytes | None:
-    """Returns the prefix that all channels of keyspace notifications share which `topic` may match, or None if it can match
-    none.
-
-    `topic` is a subscribed channel or pattern, with one byte for its kind in front. The prefix ends before the first
-    wildcard, and at the latest after `__keyspace@<bucket>__:` or `__keyevent@<bucket>__:`.
+    """Returns the prefix of all channels of key events that `topic` may match, or None if it matches none. The prefix ends before
+    the first wildcard, and at the latest after the label and `__:`.
     """
     is_pattern = topic.startswith(PATTERN)
     start = re.split(rb"[*?[\\]", topic[1:], maxsplit=1)[0] if is_pattern else topic[1:]
@@ -42,10 +37,6 @@ def _start_of_events(topic: bytes) -> bytes | None:
 
 
 class Subscriptions:
-    """Knows how many subscribers each node has for each topic. A *topic* is a channel, a pattern or a shard channel, with one
-    byte for its kind in front.
-    """
-
     def __init__(self) -> None:
         self.counts: dict[bytes, dict[NodeId, int]] = {}  # by topic; no count is 0
         self._patterns: dict[bytes, Matches] = {}
@@ -54,9 +45,7 @@ class Subscriptions:
         self.changed = Signal()
 
     def may_hear(self, label: str) -> bool:
-        """Returns whether any known subscription may match a keyspace notification of a bucket. `label` identifies the bucket
-        in channel names, as in `__keyspace@<label>__`.
-        """
+        """Returns whether any known subscription may match a key event of the bucket with this label."""
         channels = [b"%b%b__:" % (each, label.encode()) for each in _EVENT_CHANNELS] if self._listeners else []
         return any(channel[:end] in self._listeners for channel in channels for end in range(len(channel) + 1))
 
@@ -88,10 +77,7 @@ class Subscriptions:
             self.set(topic, node, 0)
 
     def matching(self, channel: bytes, sharded: bool) -> list[bytes]:
-        """Returns the topics whose subscribers get a message to this channel: the channel itself, and matching patterns.
-
-        Patterns never match a shard channel.
-        """
+        """Returns the topics whose subscribers get a message to this channel. Patterns never match a shard channel."""
         topic = (SHARD_CHANNEL if sharded else CHANNEL) + channel
         topics = [topic] if topic in self.counts else []
         if self._patterns and not sharded:
@@ -99,7 +85,5 @@ class Subscriptions:
         return topics
 
     def of_kind(self, kind: bytes) -> Iterator[tuple[bytes, Mapping[NodeId, int]]]:
-        """Returns the name of each subscribed topic of one kind, with the topic's number of subscribers on each node. `kind`
-        is CHANNEL, PATTERN or SHARD_CHANNEL.
-        """
+        """Returns the name of each topic of one kind, with its number of subscribers on each node."""
         return ((topic[1:], nodes) for topic, nodes in self.counts.items() if topic.startswith(kind))

@@ -46,10 +46,7 @@ class Tracker(Protocol):
         """Returns the numbers of the buckets in which the client tracks key prefixes (`CLIENT TRACKING ... BCAST PREFIX`)."""
 
     def invalidate(self, bucket: int, key: bytes, checksums: Collection[bytes]) -> None:
-        """Queues an invalidation of the key for the client.
-
-        `checksums` has the checksum of the key's new record from each owner that has reported the change.
-        """
+        """Queues an invalidation. `checksums` has that of the key's new record from each owner that has reported the change."""
 
     def send(self) -> None:
         """Sends the queued invalidations to the client."""
@@ -82,12 +79,7 @@ class _Gathered:
 
 
 class TrackedKeys:
-    """Keeps the keys that this node's clients may have cached (`CLIENT TRACKING`), and invalidates them when they change.
-
-    This node *watches* the keys: it asks their owners to report changes. A client may also track all keys with certain
-    *prefixes*. The messages between this node and the owners are numbered within a *session*. If a message may be lost, a new
-    session begins, and all clients drop their caches. Nothing is sent until a client has read a key, or has named a prefix.
-    """
+    """Invalidates the keys and prefixes that clients track. Nothing is sent until a client has read a key, or named a prefix."""
 
     def __init__(self, shared: SharedState) -> None:
         self._peers = shared.peers
@@ -120,10 +112,7 @@ class TrackedKeys:
     # -- clients
 
     def add(self, tracker: Tracker, done: Callable[[], None]) -> None:
-        """Registers a connection that tracks keys, or notes that a registered connection has more prefixes.
-
-        Calls `done` when all nodes that are up know the connection's prefixes, or at once if it has none.
-        """
+        """Registers a connection, or its further prefixes. Calls `done` when all nodes that are up know its prefixes."""
         self.trackers[tracker] = None
         self._timer.wake()
         if tracker.prefixes:
@@ -133,11 +122,7 @@ class TrackedKeys:
             done()
 
     def remove(self, tracker: Tracker) -> None:
-        """Unregisters a connection.
-
-        The connection's keys stay watched until they change, until newer keys push them out of this node's table, or until no
-        connection tracks keys any more.
-        """
+        """Unregisters a connection. Its keys stay watched until they change or are evicted, or no connection tracks any more."""
         del self.trackers[tracker]
         if tracker in self._with_prefixes:
             del self._with_prefixes[tracker]
@@ -146,9 +131,7 @@ class TrackedKeys:
             self._end_session()
 
     def track(self, tracker: Tracker, bucket: Bucket, keys: Iterable[bytes]) -> None:
-        """Notes that a client may cache these keys, and asks their live owners to report changes. Call it before the keys are
-        read.
-        """
+        """Notes that a client may cache these keys, and asks their live owners to report changes. Call it before reading them."""
         # hot path
         self._watches += 1
         wanted: defaultdict[NodeId, list[bytes]] = defaultdict(list)
@@ -215,9 +198,7 @@ class TrackedKeys:
         self._take(link.peer, message)
 
     def _take(self, node: NodeId, message: Changed) -> None:
-        """Handles an owner's report of changed keys, and sends the invalidations. If a report is missing, it restarts the
-        session.
-        """
+        """Sends the invalidations of an owner's report, or restarts the session if a report is missing."""
         owner = self._owners.get(node)
         if owner is None or message.session != self._session or 0 < message.number <= owner.received:
             return
@@ -238,11 +219,8 @@ class TrackedKeys:
         self._confirm()
 
     def _gather(self, node: NodeId, change: KeyChange) -> None:
-        """Collects an owner's report that a key with a tracked prefix has changed. Clients get one invalidation when all live
-        owners have reported, or after GATHER_MS.
-
-        A report that comes later causes another invalidation, because a client may meanwhile have read the old value from
-        that owner.
+        """Collects the reports on a key with a tracked prefix, for one invalidation when all owners have reported, or after
+        GATHER_MS. A later report causes another, because a client may meanwhile have read the old value from that owner.
         """
         gathered = self._gathered.setdefault(change.row_key, _Gathered(self._now.now_ms + GATHER_MS))
         self._timer.at(gathered.until_ms)
@@ -255,11 +233,8 @@ class TrackedKeys:
         self._broadcast(row_key, self._gathered.pop(row_key).checksums.values())
 
     def _note_expiry(self, change: KeyChange) -> None:
-        """Handles an owner's report that a key with a tracked prefix has expired. Only the first report of an expiry
-        invalidates the key.
-
-        Each owner notices the expiry at another moment, but none reports it before the key has expired by the clocks of all
-        nodes. So no client can read the old value after the first report.
+        """Invalidates a key with a tracked prefix at the first report of its expiry. No owner reports before the key has expired
+        by all clocks, so no client can read the old value afterwards.
         """
         if (expiry := (change.row_key, change.checksum)) not in self._expiries:
             self._expiries[expiry] = None
@@ -319,10 +294,8 @@ class TrackedKeys:
         self._drop_caches(list(self.trackers))
 
     def _drop_caches(self, trackers: list[Tracker]) -> None:
-        """Tells these clients to drop their whole caches, and sends all tracked prefixes to all nodes again.
-
-        Until the nodes have the prefixes, a client may cache values whose changes nobody reports. So each of these clients
-        that tracks prefixes drops its cache once more when the nodes have confirmed them.
+        """Tells these clients to drop their caches, and sends all prefixes again. Until the nodes have these, changes go
+        unreported, so clients with prefixes then drop their caches once more.
         """
         self._drop_all(trackers)
         if self._with_prefixes:
@@ -333,12 +306,7 @@ class TrackedKeys:
             tracker.drop_all()
 
     def _go_on(self) -> float:
-        """Does the periodic work of tracking, and returns when to call it again.
-
-        It restarts the session if an owner is silent, or if a node has come up or gone down. It asks the owners whether a
-        report is missing. It invalidates the keys that have no live owner, and the oldest keys if too many are tracked. It
-        also sends the invalidations that are due.
-        """
+        """Restarts a doubtful session, probes the owners, evicts keys, and sends due invalidations. Returns when to run again."""
         if not self.trackers:
             return inf
         now_ms = self._now.now_ms

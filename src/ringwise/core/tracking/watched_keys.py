@@ -69,11 +69,7 @@ class _Watcher:
 
 
 class WatchedKeys:
-    """Reports changes and expiries of this owner's keys to the nodes that watch them.
-
-    A node *watches* the keys, or key prefixes, that its clients cache (`CLIENT TRACKING`). A *row key* is a key with its
-    bucket's prefix. While no node watches, writes have no extra cost.
-    """
+    """The watches that other nodes and this one have here. While there is none, writes have no extra cost."""
 
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
@@ -145,12 +141,8 @@ class WatchedKeys:
         return watcher.pop(row_key, checksum)
 
     def _time_expiry(self, watcher: _Watcher, row_key: bytes, number: int, since_ms: int, ahead_ms: int) -> None:
-        """Schedules a report for the next expiry of a watched key after `since_ms`. The key's record is loaded first if
-        necessary.
-
-        `number` identifies the watcher's request; nothing happens if that request is no longer the current one for the key.
-        This node's clock may be `ahead_ms` ahead of the watcher's clock. The report is delayed by that much, so that the key
-        has expired by both clocks.
+        """Schedules a report for the key's next expiry after `since_ms`, unless the watch `number` has ended. The report is
+        delayed by `ahead_ms`, by which this node's clock may be ahead of the watcher's, so that the key has expired by both.
         """
         if watcher not in self.watchers.values() or watcher.keys.get(row_key) != (number, 0):
             return
@@ -171,11 +163,7 @@ class WatchedKeys:
     # -- changes
 
     def _note_stored(self, chunks: list[bytes]) -> None:
-        """Tells each watching node which of its watched keys have just been written. Keys that match its prefixes count, too.
-
-        `chunks` has the encoded writes that this iteration of the event loop has logged. The method runs at the end of the
-        iteration, before any reply shows the new records.
-        """
+        """Reports the watched keys among the chunks that this turn has logged, before any reply shows their new records."""
         # hot path
         row_keys = {
             row_key: None for chunk in chunks for row_key in row_keys_in(chunk) if row_key[:BUCKET_BYTES] in self._live
@@ -190,10 +178,8 @@ class WatchedKeys:
                 watcher.report(changes)
 
     def _with_checksums(self, row_keys: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
-        """Returns each of these changed row keys together with the checksum of its present record.
-
-        A key without a record is left out, because its change was the collection of a tombstone, which clients cannot see. In
-        a bucket that evicts keys, such a key is included, because the change may have been an eviction.
+        """Returns the checksums of these changed keys. One without a record was a collected tombstone, which clients cannot see,
+        and is left out, unless it may have been evicted.
         """
         found = [(row_key, self._store.find(slot_of_row(row_key), row_key)) for row_key in row_keys]
         return [
@@ -230,9 +216,8 @@ class WatchedKeys:
 
 
 def _next_expiry(record: bytes, since_ms: int) -> int:
-    """Returns the first time after `since_ms` at which the record's key or one of its hash fields expires, or NEVER.
-
-    If the exact answer would need a disk read, it returns the record's earliest expiry, even if that is before `since_ms`.
+    """Returns when the key or one of its fields next expires after `since_ms`, or NEVER. If that would need a disk read, it
+    returns the earliest expiry of all.
     """
     try:
         return without_waiting(expiries_around, record, since_ms).next_ms
