@@ -331,6 +331,7 @@ def make_table_of_routes(
     members: Sequence[Member], routes: Sequence[Route], numbers: Sequence[int], changed: Sequence[int]
 ) -> Table:
     """Returns a table from each slot's index into `routes` and the epoch of its last change. Unused routes are left out."""
+    assert len(numbers) == len(changed), "each slot has the epoch of its last change"
     used = list(dict.fromkeys(routes[number] for number in sorted(set(numbers))))
     lists = list(dict.fromkeys(nodes for route in used for nodes in route.lists))
     index_of = {nodes: index for index, nodes in enumerate(lists)}

@@ -293,7 +293,9 @@ class _Planner:
         """Evens out and orders the table, and returns it."""
         self.even_out()
         self.order()
-        return list(map(tuple, self.lists))
+        table = list(map(tuple, self.lists))
+        assert all(len({*nodes} - {_GAP}) == self.copies for nodes in set(table)), "a slot has N distinct owners"
+        return table
 
     def fits(self, nodes: Sequence[int], position: int, node: int) -> bool:
         """Returns whether `node` would fit into the list `nodes` at this place, instead of any owner there."""

@@ -415,6 +415,7 @@ def steps(present: PreferenceList, planned: PreferenceList, host_of: Mapping[Nod
     for owner in leaving:  # N becomes smaller
         owners.remove(owner)
         lists.append(tuple(owners))
+    assert set(owners) == set(planned), "the steps lead to the planned owners"
     return [*lists[:-1], planned]
 
 

@@ -286,6 +286,7 @@ class KeyEvents:
             self._move_timer.at(self._move_ms)
 
     def _send(self, announcement: Announcement, events: Iterable[tuple[bytes, Event]]) -> None:
+        assert announcement.is_acknowledged, "only acknowledged changes are published"
         bucket = announcement.bucket
         letters = self.letters
         label = bucket.label.encode()

@@ -389,6 +389,7 @@ class Membership:
         self._announce(Update(self.me, update.incarnation + 1, State.ALIVE, self._address), now_ms)
 
     def _announce(self, mine: Update, now_ms: float) -> None:
+        assert mine.node == self.me and mine.incarnation >= self._self.incarnation, "own incarnations never fall"
         self._self = mine
         self._broadcast(mine, now_ms)
 

@@ -270,6 +270,7 @@ class DiskMarks:
         if error is not None:
             raise error
         self._conditions.clear("marks_unsaved")
+        assert lineage.last.counter >= self._saved.last.counter, "the disk never falls behind a told disk mark"
         self._saved = lineage
         self._save_took_ms[self._peers.me] = round(self._peers.now.now_ms - self._began_ms)
         self._save_ms = self._peers.now.now_ms + self._gap_ms

@@ -73,6 +73,7 @@ class Window:
         return any(request.origin_id <= last_id for request, _ in self._queue.values())
 
     def enqueue(self, request: Request, frame: Frame) -> None:
+        assert request.id not in self._queue, "the bytes of a request count once"
         self._queue[request.id] = request, frame
         self._keys.update(dict.fromkeys(request.row_keys, request.id))
         self.queued_bytes += len(frame)

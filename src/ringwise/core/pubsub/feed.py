@@ -218,6 +218,7 @@ class Feed:
             self.version = max(self.version, version)
             self._note_progress()
             if not waiting:
+                assert not self._unacknowledged_bytes, "an empty window has no bytes"
                 self._waits_since_ms = inf
 
     def _note_progress(self) -> None:

@@ -253,6 +253,7 @@ class TrackedKeys:
     def _invalidate(self, row_key: bytes, checksums: Collection[bytes] = (b"",)) -> None:
         trackers = self.entries.pop(row_key).trackers
         self.items -= len(trackers) + extra_room_of(row_key)
+        assert self.entries or not self.items, "only entries have items"
         for tracker in filter(self.trackers.__contains__, trackers):
             tracker.invalidate(_bucket_of(row_key), key_of(row_key), checksums)
             self._unsent[tracker] = None
