@@ -51,7 +51,7 @@ def stored(machine):
 
 
 def heal(day, machine):
-    day.until(lambda: not (machine.medium.lost or machine.node.store.backlog.unknown_slots))
+    day.until(lambda: not (machine.medium.lost or any(machine.node.store.backlog.unknown)))
     day.until(lambda: machine.node.services.readiness.why_no_quorum() is None)
 
 
@@ -145,7 +145,7 @@ def test_summaries_are_made_again_without_other_owners():
     heal(day, alone)
     flush(day, alone)
     restart(day, alone)
-    assert not alone.node.store.backlog.unknown_slots and day.call(alone, "DBSIZE") == len(KEYS)
+    assert not any(alone.node.store.backlog.unknown) and day.call(alone, "DBSIZE") == len(KEYS)
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["cached", "restarted"])

@@ -604,7 +604,7 @@ def test_a_start_with_a_full_memtable_catches_up_before_it_flushes() -> None:
     while machine.medium.flushes == flushes:
         machine.store.background(1.0)
         machine.worker.drain()
-        assert not machine.store.backlog.unknown_slots
+        assert not any(machine.store.backlog.unknown)
     machine.check()
 
 

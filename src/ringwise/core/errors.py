@@ -208,8 +208,6 @@ class Overloaded(Refused):
 
     def __init__(self, queue: str, limit: int) -> None:
         super().__init__(f"the {queue} queue is full ({limit}), nothing was done; try again after a pause")
-        self.queue = queue
-        self.limit = limit
 
 
 class AwaitsCompaction(Overloaded):
@@ -466,8 +464,6 @@ class StampTooFar(Refused):
             f"a timestamp lies {ahead_ms} ms ahead of this node's clock, the limit is {limit_ms} ms; "
             "set the clocks of all nodes (NTP)"
         )
-        self.ahead_ms = ahead_ms
-        self.limit_ms = limit_ms
 
 
 class ClockSkewed(Refused):

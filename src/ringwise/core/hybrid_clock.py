@@ -9,7 +9,7 @@ If the clocks of most members were ahead and are set right, some keys have stamp
 
 Invariants
 * Only `rewind` sets the clock back. The stamps of one key never go back.
-* After `observe(s)` or `after(s)`, all new stamps are greater than s.
+* After `observe(s)`, all new stamps are greater than s.
 * A stamp that is more than `max_offset_ms` ahead does not advance the clock. So one wrong clock does not spread (V1, V7).
 """
 
@@ -47,21 +47,12 @@ def stamp_above(greatest: int, stamp: int) -> int:
 class HybridClock:
     """Issues the stamps of one node. `last` is the greatest that it has issued or observed, also before a restart."""
 
-    __slots__ = ("_peak", "floor", "last", "max_offset_ms")
+    __slots__ = ("floor", "last", "max_offset_ms")
 
     def __init__(self, max_offset_ms: int, last: int = 0) -> None:
         self.max_offset_ms = max_offset_ms
         self.last = last
         self.floor = 0  # V8: frames with a lower stamp are refused, because all members have given them up
-        self._peak = 0  # the greatest stamp from the future that this clock has had or issued
-
-    def next(self, wall_ms: int) -> int:
-        """Returns a new stamp, which is the greater of the stamp for `wall_ms` and `last` + 1."""
-        stamp = wall_ms << LOGICAL_BITS
-        if stamp <= self.last:
-            stamp = self.last + 1
-        self.last = stamp
-        return stamp
 
     def advance(self, wall_ms: int, logical: int = 0) -> None:
         """Moves the clock forward to `wall_ms` plus `logical` 65,536ths of a millisecond. A clock that is more than
@@ -103,15 +94,7 @@ class HybridClock:
         if stamp > self.last and not self.is_far(stamp, wall_ms):
             self.last = stamp
 
-    def after(self, stamp: int) -> int:
-        """Returns a new stamp above `stamp` and all earlier ones. `observe` must have checked `stamp`."""
-        if stamp > self.last:
-            self.last = stamp
-        self.last += 1
-        return self.last
-
     def rewind(self, wall_ms: int) -> None:
         """Sets this clock back after the machine's clock was set back. Stamps from before that are now refused as too far."""
-        self._peak = max(self._peak, self.last)
         self.last = stamp_at(wall_ms)
         self.floor = min(self.floor, self.last)

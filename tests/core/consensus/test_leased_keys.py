@@ -114,7 +114,7 @@ def stamp_of(scene, lease, record=b""):
 def test_the_stamps_of_a_paused_leaseholder_stay_below_those_of_the_next_one(scene):
     lease, lag = scene.lease(), stamp_at(scene.config.update_lag_ms)
     assert stamp_of(scene, lease) == scene.leaseholder.clock.last - lag
-    scene.leaseholder.clock.after(lease.renewed_stamp + 10 * lag)
+    scene.leaseholder.clock.last = lease.renewed_stamp + 10 * lag
     assert stamp_of(scene, lease) == lease.renewed_stamp - lag // 2
 
 

@@ -115,7 +115,8 @@ class History:
         number = len(self.past)
         at.wall_ms += 1
         before = {(one.actor, one.counter) for one in decode(at.record).siblings}
-        record = put(b"%d" % number, at.clock.next(at.wall_ms))
+        at.clock.advance(at.wall_ms)
+        record = put(b"%d" % number, at.clock.issue())
         (new,) = [one for one in decode(record).siblings if (one.actor, one.counter) not in before]
         assert (new.actor, new.counter) not in self.dots, "a dot was issued twice"
         self.dots[new.actor, new.counter] = number

@@ -67,15 +67,6 @@ class Backlog(NamedTuple):
     unknown: bytes = b""  # by slot: 1 if the scrub has to make its summary anew. The last slots exist in few clusters
     compaction_bytes: int = 0
 
-    @property
-    def unknown_slots(self) -> int:
-        """Returns the number of slots whose Merkle tree, key counts and expiry index the background scrub has yet to rebuild
-        from the records.
-
-        The number includes slots that the cluster does not use.
-        """
-        return self.unknown.count(1)
-
 
 class SlotRoots(Protocol):
     @property

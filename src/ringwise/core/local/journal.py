@@ -119,7 +119,7 @@ class Journal:
             self.turn.asked |= turn_end.LOG
         elif len(left := set(others)) < len(chunk.slots):
             rows = zip(chunk.slots, chunk.row_keys, chunk.bases, chunk.records, strict=True)
-            self.entries.append([row for position, row in enumerate(rows) if position not in left])
+            self.entries.append([row for ordinal, row in enumerate(rows) if ordinal not in left])
             self.turn.asked |= turn_end.LOG
         return others
 
