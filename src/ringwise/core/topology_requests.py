@@ -157,6 +157,7 @@ class TopologyRequests:
             return change(document)
 
         def answer(failure: Failure | None) -> None:
+            assert self._flushes, "a flush is answered once"
             self._flushes -= 1
             done(failure)
 

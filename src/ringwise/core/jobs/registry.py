@@ -53,6 +53,7 @@ class Jobs:
 
     def run(self, job: Job, work: Callable[[], None], holds_records: HoldsRecords) -> None:
         """Runs a job's work on the current fiber, and then closes its questions. Cancelled ends the work without an error."""
+        assert job not in self._under_way, "a job runs one piece of work at a time"
         self._under_way[job] = holds_records
         try:
             with suppress(Cancelled):

@@ -37,6 +37,7 @@ class PageLoads:
 
     def _begin_group(self) -> None:
         jobs = self._queue[: min(GROUP_JOBS, ceil(len(self._queue) / self._workers))]
+        assert jobs, "an empty group would never count as ended"
         del self._queue[: len(jobs)]
         self._idle -= 1
         self._groups.append([])
