@@ -51,6 +51,7 @@ class FakeNode(IdleNode):
         self.moved_to: dict[bytes, tuple[str, int]] = {}
         self.conditions = Conditions()
         self.hellos = 0  # that it has sent
+        self.membership = self.handshake = self.copy_guard = self.liveness = self  # It stands for these parts, too.
 
     def hello(self) -> Hello:
         self.hellos += 1

@@ -19,12 +19,12 @@ MEGABYTE = 1 << 20
 
 
 def add_members(node: Replica, *members: bytes) -> None:
-    node.state = AddMembers(members, MEGABYTE).apply(node.shared.dots, node.state, node.next_stamp(), NOW_MS)
+    node.state = AddMembers(members, MEGABYTE).apply(node.dots, node.state, node.next_stamp(), NOW_MS)
 
 
 def add_elements(node: Replica, *elements: bytes) -> None:
     change = AddElements(of_elements(elements))
-    node.state = change.apply(node.shared.dots, node.state, node.next_stamp(), NOW_MS)
+    node.state = change.apply(node.dots, node.state, node.next_stamp(), NOW_MS)
 
 
 def copied(source: bytes, target: Replica, *, replace: int = 1, bytes_max: int = MEGABYTE) -> None:

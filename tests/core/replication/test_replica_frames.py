@@ -129,7 +129,7 @@ def for_a_stranger(_owner: Owner, frame: Write) -> Write:
 
 
 def hints_full(owner: Owner, frame: Write) -> Write:
-    owner.replication.replica._hints = FullHints()
+    owner.replica._hints = FullHints()
     return structs.replace(frame, owner=owner.third.id)
 
 
@@ -228,7 +228,7 @@ def test_r2_a_fallback_node_keeps_a_hint_with_each_key() -> None:
 def test_r2_the_hints_of_a_fallback_node_are_never_dropped() -> None:
     """Its copy counts towards W, so the limit of hints does not apply to it."""
     owner = Owner()
-    owner.replication.replica._hints = hints = NotedHints()
+    owner.replica._hints = hints = NotedHints()
     owner.answers(structs.replace(owner.write(), owner=owner.third.id))
     assert hints.kept == [(owner.third.id, RKEYS, True)]
 
@@ -313,7 +313,7 @@ def test_b4_a_write_to_a_cold_key_is_checked_again_after_the_load() -> None:
         change_slots(owner.topology, SLOTS[1], later=1)
 
     def flush(owner: Owner) -> None:
-        owner.replication.replica._live.clear()
+        owner.replica._live.clear()
 
     for cause, reason in ((fail, refusals.NOT_WRITING), (fence, refusals.STALE), (flush, refusals.STALE)):
         owner = waiting()
@@ -338,7 +338,7 @@ def test_a_read_of_a_cold_key_is_refused_if_its_bucket_was_flushed_meanwhile() -
     owner.answers(owner.write())
     owner.store.cold.add(RKEYS[1])
     owner.answers(owner.read())
-    owner.replication.replica._live.clear()
+    owner.replica._live.clear()
     owner.store.loaded()
     assert owner.answers() == [ReadReply(8, [], [], [(1, refusals.STALE)])]
 
@@ -358,7 +358,7 @@ class RecordedCatchUp:
     def __init__(self, owner: Owner, monkeypatch: pytest.MonkeyPatch) -> None:
         self.callbacks: list[Callable[[bytes | None], None]] = []
         self.peer_waits: list[bool] = []
-        monkeypatch.setattr(owner.replication.transfer.catch_up, "bring", self.bring)
+        monkeypatch.setattr(owner.node.transfer.catch_up, "bring", self.bring)
 
     def bring(
         self, _peer: bytes, _slot: int, _row_key: bytes, then: Callable[[bytes | None], None], peer_waits: bool = False

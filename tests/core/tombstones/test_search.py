@@ -199,7 +199,7 @@ def test_removed_members_take_turns_with_the_index_unless_it_is_calm_or_too_many
 @pytest.mark.parametrize("are_due", [False, True])
 def test_the_search_for_removed_members_ends_with_the_first_that_waits_for_an_absent_member(are_due):
     searcher = Searcher(portion=1)
-    searcher.maintenance.reclaimer.absent = [searcher.other.id]
+    searcher.reclaimer.absent = [searcher.other.id]
     searcher.step()
     searcher.meet(with_removed(3, 100 if are_due else stamp_at(searcher.now.wall_ms)))
     searcher.answer(late_ms=-500)
@@ -211,12 +211,12 @@ def test_the_search_for_removed_members_ends_with_the_first_that_waits_for_an_ab
 def test_the_reclaimer_gets_the_values_as_they_were_when_they_became_due_in_small_pages(monkeypatch):
     monkeypatch.setattr(Candidate, "of", judge := Mock(wraps=Candidate.of))
     searcher = Searcher(portion=PAGE_NAMES)
-    searcher.maintenance.reclaimer.absent = [searcher.other.id]
+    searcher.reclaimer.absent = [searcher.other.id]
     searcher.step()
     assert searcher.asked["limit"] == PAGE_NAMES // 2 and searcher.asked["is_held_up"]
     record = searcher.node.shared.dots.write(b"", versions.Write(bytes(500), expiry_ms=searcher.due_ms - 1), 100)
     searcher.asked["on_dead"](ROW, record)
     judge.assert_called_once_with(ROW, record, searcher.due_ms)
     searcher.answer([ROW])
-    (candidates,) = searcher.maintenance.reclaimer.add.call_args.args
+    (candidates,) = searcher.reclaimer.add.call_args.args
     assert [each.row_key for each in candidates] == [ROW] and not searcher.search.found.records
