@@ -103,6 +103,7 @@ class SlotProofs:
         """Adds to `proved` each slot of `roots` whose root a live owner has or had. No root may be 0. Raises RemoteFailed,
         after which the slots that were proved until then stay.
         """
+        assert all(roots.values()), "a root of 0 proves nothing, because it also stands for an unknown one"
         topology = self._topology
         by_owner: dict[NodeId, list[int]] = {}
         for slot in roots:

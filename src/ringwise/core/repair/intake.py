@@ -78,8 +78,8 @@ class Intake:
         self.gained = 0  # So many records have brought this node something new.
         self.joins = 0  # So many records have met a record of this node.
 
-    def store_page(self, page: dict[bytes, bytes], old: float) -> list[bytes]:
-        """Stores the verified records of a page that are older than the stamp `old`. Returns the row keys that have failed."""
+    def store_page(self, page: dict[bytes, bytes], old: float) -> None:
+        """Stores the verified records of a page that are older than the stamp `old`."""
         others: list[bytes] = []
         for row_keys in self._batches(page):
             records = list(map(page.__getitem__, row_keys))
@@ -95,9 +95,7 @@ class Intake:
             if row_keys:
                 slots = [slot for _, some in groupby(row_keys, _prefix_of) for slot in slots_of_rows(list(some))]
                 others += self._store_rows(Chunk(slots, row_keys, [b""] * len(row_keys), records))
-        return [
-            each.row_key for each in self.merge({row_key: page[row_key] for row_key in others}) if each.state is None
-        ]
+        self.merge({row_key: page[row_key] for row_key in others})
 
     def _batches(self, page: dict[bytes, bytes]) -> list[list[bytes]]:
         """Groups row keys by bucket, as the log needs them. It leaves out flushed buckets and `memory` buckets."""

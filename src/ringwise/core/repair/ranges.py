@@ -46,6 +46,7 @@ def ranges_of(
     ranges: list[Range] = []
     last = -1
     for number in numbers:
+        assert number > last, "the numbers ascend"
         start = ranges.pop().start if ranges and are_near(last, number) else number << bits
         ranges.append(Range(start, number + 1 << bits, wanted))
         last = number

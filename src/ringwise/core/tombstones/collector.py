@@ -50,7 +50,6 @@ class TombstoneCollector:
         self._store = shared.store
         self._now = shared.now
         self._config = shared.config
-        self._rng = shared.rng
         self.collected = 0  # records, for which this node was the first owner
         self.rounds = 0
         self.failed = 0  # rounds that ended early
@@ -143,6 +142,7 @@ class TombstoneCollector:
 
     def _begin_round(self) -> None:
         """Starts a round with the records found so far, or postpones them if a member is away or this node cannot drop now."""
+        assert self._round is None, "one round runs at a time"
         search = self._search
         store = self._store
         away = self._search.away

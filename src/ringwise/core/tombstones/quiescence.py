@@ -95,7 +95,7 @@ class QuiescenceBarrier:
 
     def _answer(self, question: _Question) -> bool:
         """Answers a question if its last generation has ended and the log is synced, and returns whether it has."""
-        if not (self._hints.is_quiescent_without(question.absent) if question.absent else self._hints.is_quiescent):
+        if not self._hints.is_quiescent_without(question.absent):
             return False
         if self._peers.has_pending(question.last_request) or self._loader.has_pending(question.last_load):
             return False
