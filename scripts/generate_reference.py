@@ -8,9 +8,9 @@ from pathlib import Path
 import click
 from harness.scrape import scrape
 from prometheus_client.parser import text_string_to_metric_families
+from scripts.command_reference import reference
 
 from ringwise.cli import COMMANDS, cli
-from ringwise.server.reference import reference
 
 FOLDER = Path(__file__).parent.parent / "docs" / "reference"
 SHARED = ("host", "port", "user", "password_file", "tls_ca")  # of the commands that ask a node

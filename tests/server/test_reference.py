@@ -6,21 +6,21 @@ from pathlib import Path
 
 import hiredis
 import pytest
+from scripts.command_reference import reference
 from tests.server.compare_replies import Peer
 from tests.server.differential import redis as redis_fixture
 from tests.server.fake import Connection, FakeNode
 
-from ringwise.server.commands.redis_commands import REDIS_COMMANDS
+from ringwise.server.commands.redis_commands import GROUPS, REDIS_COMMANDS
 from ringwise.server.commands.table import TABLE
 from ringwise.server.commands.unsupported import NEVER, SUBCOMMANDS
-from ringwise.server.reference import GROUPS, reference
 
 redis = redis_fixture
 DOCUMENT = Path(__file__).parents[2] / "docs" / "reference" / "commands.md"
 
 
 def test_the_document_is_up_to_date() -> None:
-    assert DOCUMENT.read_text() == reference(), "run: python -m ringwise.server.reference > docs/reference/commands.md"
+    assert DOCUMENT.read_text() == reference(), "run: make docs"
 
 
 def test_every_command_of_redis_is_served_or_comes_later_or_is_refused_and_only_one_of_these() -> None:

@@ -1,7 +1,4 @@
-"""Generates docs/reference/commands.md from the command table and the tables of unsupported commands.
-
-python -m ringwise.server.reference            prints it
-"""
+"""Makes docs/reference/commands.md from the command table and the tables of unsupported commands, for `make docs`."""
 
 from __future__ import annotations
 
@@ -91,7 +88,3 @@ def _refused(commands: dict[str, str]) -> Iterator[str]:
 
 def _cell(text: str) -> str:
     return text.replace("|", "\\|")
-
-
-if __name__ == "__main__":
-    print(reference(), end="")
