@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 
 from ringwise.core.errors import Failure, Refused, Relayed, UnknownOutcome
 
@@ -32,6 +33,12 @@ def is_refusal(failure: Failure) -> bool:
 
 def wrong_arity(name: str) -> str:
     return f"ERR wrong number of arguments for '{name}' command"
+
+
+def wrong_options(line: Sequence[bytes]) -> str:
+    """Returns Redis's error for a subcommand that cannot take these arguments."""
+    name, subcommand = map(printable, line[:2])
+    return f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {name.upper()} HELP."
 
 
 def printable(text: bytes, limit: int = 128) -> str:

@@ -10,7 +10,7 @@ from ringwise.core.errors import NotReady, OverLimit, ValueTooLong
 from ringwise.core.glob import PATTERN_BYTES_MAX, matcher
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from ringwise.server.connection.clients import Client
-from ringwise.server.errors import CommandError, printable
+from ringwise.server.errors import CommandError, wrong_options
 from ringwise.server.execute.call import Call
 from ringwise.wire.replies import Value, bulk, integer, push
 from ringwise.wire.resp import Request
@@ -91,8 +91,7 @@ def _check_member(call: Call) -> None:
 
 def channels(call: Call, kind: bytes = CHANNEL) -> None:
     if len(call.arguments) > 3:
-        subcommand = printable(call.arguments[1])
-        raise CommandError(f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try PUBSUB HELP.")
+        raise CommandError(wrong_options(call.arguments))
     matches = matcher(_checked_name(call.node.config, call.arguments[2], PATTERN) if call.arguments[2:] else b"*")
     call.answer([name for name in _in_use(call, kind) if matches(name)])
 

@@ -60,7 +60,7 @@ from ringwise.server.commands.streams import stream_groups, stream_info, stream_
 from ringwise.server.commands.strings import bits, counters, hyperloglog, lcs, mget, string_parts, strings
 from ringwise.server.execute import group_step
 from ringwise.server.execute.arguments import EX, EXAT, PX, PXAT
-from ringwise.server.execute.call import Command, CommandTable, Handler, with_subcommands
+from ringwise.server.execute.call import Command, CommandTable, Handler, run_subcommand
 from ringwise.server.execute.participant_commands import ItemView
 from ringwise.server.execute.view import DONE
 from ringwise.server.transactions import exec, multi, watch
@@ -92,8 +92,7 @@ def _row(name: str, arity: int, flags: str, keys: Positions, handler: Handler, s
 def _family(name: str, flags: str, rows: Sequence[Command], summary: str, alone: Handler | None = None) -> Command:
     """Returns the row of a command with subcommands. `alone` handles a line that names none, which is otherwise an error."""
     rows = tuple(dataclasses.replace(each, group=GROUPS.get(name, "ringwise"), parent=name) for each in rows)
-    dispatch = with_subcommands(name, rows)
-    handler = dispatch if alone is None else lambda call: (dispatch if call.arguments[1:] else alone)(call)
+    handler = run_subcommand if alone is None else lambda call: (run_subcommand if call.arguments[1:] else alone)(call)
     return _row(name, -2 if alone is None else -1, flags, NO_KEYS, handler, summary, subcommands=rows)
 
 

@@ -52,7 +52,7 @@ def _check(client: Client, table: CommandTable, arguments: Request) -> None:
     if command is None or not command.accepts(len(arguments)):
         raise misfit(client, command, arguments)
     if command.subcommands and len(arguments) > 1:
-        subcommand_of(command.name, CommandTable(command.subcommands), arguments)
+        subcommand_of(command, arguments)
     if command.name == "hello":  # the reply of a batch is of one protocol
         raise CommandError(f"ERR {command.name.upper()} inside MULTI is not allowed")
     if command.name == "rw.at":

@@ -19,7 +19,7 @@ from ringwise.server.access.rules import Account, Selector
 from ringwise.server.access.users_file import accounts_in, checked_name
 from ringwise.server.commands.redis_commands import GROUPS
 from ringwise.server.commands.unsupported import SUBCOMMANDS
-from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
+from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity, wrong_options
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call, Command, CommandTable
 from ringwise.server.execute.planned import planned
@@ -188,8 +188,7 @@ def _rows(table: CommandTable) -> Iterator[Command]:
 
 def cat(call: Call) -> None:
     if len(call.arguments) > 3:
-        subcommand = printable(call.arguments[1])
-        raise Refused(f"unknown subcommand or wrong number of arguments for '{subcommand}'. Try ACL HELP.")
+        raise CommandError(wrong_options(call.arguments))
     if len(call.arguments) == 2:
         call.answer([*CATEGORIES])
     elif (category := printable(call.arguments[2].lower())) in CATEGORIES:

@@ -16,7 +16,7 @@ from ringwise.core.gossip.packets import State
 from ringwise.server.commands.unsupported import SUBCOMMANDS
 from ringwise.server.connection.cluster_map import ClusterMap, cluster_port
 from ringwise.server.errors import CommandError, printable
-from ringwise.server.execute.call import Call, Command, CommandTable, subcommand_of
+from ringwise.server.execute.call import Call, Command, subcommand_of
 from ringwise.server.node_interface import Node, is_up
 from ringwise.wire.replies import Encoded, Value, encode
 from ringwise.wire.resp import ADMIN_CLIENT_NAME
@@ -26,15 +26,14 @@ DISABLED = "ERR This instance has cluster support disabled"  # Programs look for
 
 def unless_hidden(command: Command) -> Command:
     """Lets the command be refused under `--hide-cluster`, except for Ringwise's tools, which find the members by it."""
-    served = CommandTable(command.subcommands)
-    unserved = SUBCOMMANDS.get(command.name, {})
+    unserved = SUBCOMMANDS[command.name]
 
     def run(call: Call) -> None:
         if call.client.sees_cluster or call.client.profile.name == ADMIN_CLIENT_NAME:
             command.handler(call)
             return
-        if command.subcommands and call.arguments[1].lower().decode("ascii", "replace") not in unserved:
-            subcommand_of(command.name, served, call.arguments)  # As in Redis, a wrong name or arity is reported first.
+        if call.arguments[1].lower().decode("ascii", "replace") not in unserved:
+            subcommand_of(command, call.arguments)  # As in Redis, a wrong name or arity is reported first.
         raise CommandError(DISABLED)
 
     return replace(command, handler=run)

@@ -119,20 +119,19 @@ TIPS = {
 }
 
 
-def _info(each: Command, parent: str = "") -> Value:
+def _info(each: Command) -> Value:
     first, last, step = each.keys
-    name = f"{parent}|{each.name}" if parent else each.name
     flags: list[Value] = [Simple(flag) for flag in each.flags.split()]
     categories: list[Value] = [Simple(f"@{category}") for category in CATEGORIES if category in each.categories]
-    subcommands: list[Value] = [_info(subcommand, each.name) for subcommand in each.subcommands]
-    tips: list[Value] = list(TIPS.get(name, []))
-    return [name, each.arity, flags, first, last, step, categories, tips, [], subcommands]
+    subcommands: list[Value] = [_info(subcommand) for subcommand in each.subcommands]
+    tips: list[Value] = list(TIPS.get(each.full_name, []))
+    return [each.full_name, each.arity, flags, first, last, step, categories, tips, [], subcommands]
 
 
 def _docs(each: Command) -> Value:
     docs: dict[bytes | str, Value] = {"summary": each.summary, "since": "0.1.0", "group": each.group}
     if each.subcommands:
-        docs["subcommands"] = {f"{each.name}|{sub.name}": _docs(sub) for sub in each.subcommands}
+        docs["subcommands"] = {sub.full_name: _docs(sub) for sub in each.subcommands}
     return docs
 
 

@@ -21,9 +21,8 @@ from ringwise.server.commands.streams.stream_parts import (
     start_in,
     stream_of,
     with_group,
-    wrong_options,
 )
-from ringwise.server.errors import CommandError
+from ringwise.server.errors import CommandError, wrong_options
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.function import always
 from ringwise.server.execute.parser import AnyOf, Convert, Data, Key, Options, integer
@@ -48,7 +47,7 @@ class _GroupOptions(Options):
 
     @staticmethod
     def refusal(view: View, _word: bytes) -> str:
-        return wrong_options(view)
+        return wrong_options(view.arguments)
 
 
 class _CreateOptions(_GroupOptions):
@@ -59,7 +58,7 @@ class _CreateOptions(_GroupOptions):
 def create(view: View, _name: bytes, key: Key, group: Data, start: bytes, options: _CreateOptions) -> Value:
     stream = stream_of(view, key) if options.mkstream else existing(view, key, _NEEDS_KEY)
     if len(view.arguments) > 8:
-        raise CommandError(wrong_options(view))
+        raise CommandError(wrong_options(view.arguments))
     last = stream.head().last if start == b"$" else id_in(start)
     if stream.row(group_name(group)) is not None:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
@@ -72,7 +71,7 @@ def set_id(view: View, _name: bytes, key: Key, group: bytes, start: bytes, optio
     stream = existing(view, key, _NEEDS_KEY)
     group_of(stream, key, group)
     if len(view.arguments) > 7:
-        raise CommandError(wrong_options(view))
+        raise CommandError(wrong_options(view.arguments))
     last = stream.head().last if start == b"$" else bound_in(start)
     view.apply(key, groups.group_set, _bytes_max(view), stream, group, last, options.entriesread)
     return DONE

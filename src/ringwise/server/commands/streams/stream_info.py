@@ -23,9 +23,8 @@ from ringwise.server.commands.streams.stream_parts import (
     range_reply,
     start_in,
     with_group,
-    wrong_options,
 )
-from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.errors import SYNTAX, CommandError, wrong_options
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.long_replies import joined
 from ringwise.server.execute.parser import Key, Late, Rest
@@ -129,7 +128,7 @@ def groups(view: View, _name: bytes, key: Key) -> Value:
 def _full_count(view: View, words: list[bytes]) -> int | None:
     """Parses the options [FULL [COUNT n]] of XINFO STREAM. Returns how many entries to show (0 for all), or None without FULL."""
     if [word.upper() for word in words[:2]] != [b"FULL", b"COUNT"][: len(words)] or len(words) not in (0, 1, 3):
-        raise CommandError(wrong_options(view))
+        raise CommandError(wrong_options(view.arguments))
     count = integer_of(words[2]) if words[2:] else -1
     return None if not words else FULL_COUNT_DEFAULT if count < 0 else count
 

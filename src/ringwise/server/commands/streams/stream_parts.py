@@ -122,12 +122,6 @@ def group_of(stream: Stream, key: bytes, name: bytes) -> Group:
     return group
 
 
-def wrong_options(view: View) -> str:
-    subcommand = shown(view.arguments[1][:128])
-    name = view.name.upper()
-    return f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {name} HELP."
-
-
 def entry_reply(view: View, value: bytes) -> Encoded:
     """Encodes an entry, given the value of its row. One that was deleted has null in place of its fields."""
     text = text_of(value[ENTRY_ID])
