@@ -21,6 +21,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from inspect import Parameter, get_annotations, signature
+from math import inf
 from typing import Annotated, Any, ClassVar, Self, TypeAlias, get_args, get_origin
 
 from ringwise.core.errors import Failure
@@ -54,6 +55,17 @@ MemberPairs: TypeAlias = Annotated[Sequence[bytes], MEMBER_PAIRS]
 def integer(*trouble_and_limits: Any) -> Convert:
     """Returns a converter for an integer. It takes the optional arguments of `integer_of`."""
     return lambda _view, text: integer_of(text, *trouble_and_limits)
+
+
+def in_range(trouble: str, least: int, most: float = inf) -> Convert:
+    """Returns a converter with the error `trouble` for a number out of range, and the usual one for any other word."""
+
+    def convert(_view: object, text: bytes) -> int:
+        if not least <= (number := integer_of(text)) <= most:
+            raise CommandError(trouble)
+        return number
+
+    return convert
 
 
 def choice(trouble: str = SYNTAX, /, **meanings: object) -> Convert:
@@ -260,6 +272,8 @@ def _unwrapped(hint: Any) -> tuple[Any, Sequence[Any]]:
 def _converter(hint: Any) -> Convert | None:
     """Returns the function that converts a word for a parameter with this type hint, or None if the word stays as it is."""
     kind, marks = _unwrapped(hint)
+    while parts := get_args(kind):  # The words of a tuple or a sequence are converted one by one.
+        kind = parts[0]
     return next(filter(callable, marks), None) or {bytes: None, int: lambda _view, text: integer_of(text)}[kind]
 
 

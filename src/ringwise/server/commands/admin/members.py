@@ -59,7 +59,7 @@ def _printable(_call: Call, text: bytes) -> str:
 class _PlanOptions(Options):
     add: Annotated[int, integer(f"ERR ADD takes a number from 1 to {MEMBERS_MAX}", 1, MEMBERS_MAX)] = 0
     leave: Annotated[Sequence[str], _printable, REPEATED] = ()
-    weight: Annotated[Sequence[tuple[bytes, bytes]], lambda _call, word: word, PAIRS, REPEATED] = ()
+    weight: Annotated[Sequence[tuple[bytes, bytes]], PAIRS, REPEATED] = ()
 
 
 class _Removal(Options):

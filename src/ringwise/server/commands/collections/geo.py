@@ -112,15 +112,11 @@ class _RadiusOptions(_ResultOptions):
     store: Annotated[tuple[bool, bytes | None], LastOf(STORE=followed(False), STOREDIST=followed(True))] = (False, None)
 
 
-def _word(_view: View, word: bytes) -> bytes:
-    return word
-
-
 class _SearchOptions(_ResultOptions):
     frommember: bytes | None = None
-    fromlonlat: Annotated[tuple[bytes, bytes], _word] = (b"", b"")
-    byradius: Annotated[tuple[bytes, bytes], _word] = (b"", b"")
-    bybox: Annotated[tuple[bytes, bytes, bytes], _word] = (b"", b"", b"")
+    fromlonlat: tuple[bytes, bytes] = (b"", b"")
+    byradius: tuple[bytes, bytes] = (b"", b"")
+    bybox: tuple[bytes, bytes, bytes] = (b"", b"", b"")
 
 
 class _SearchStoreOptions(_SearchOptions):

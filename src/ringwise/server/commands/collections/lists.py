@@ -14,7 +14,7 @@ from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of, limit_for
 from ringwise.server.execute.function import always
 from ringwise.server.execute.long_replies import STORED_BYTES_MIN, array_reply, check_reply_size
-from ringwise.server.execute.parser import ENDS_ARITY, Data, Key, Options, choice, integer
+from ringwise.server.execute.parser import ENDS_ARITY, Data, Key, Options, choice, in_range, integer
 from ringwise.server.execute.plan import after_writes, whole_or_first_part
 from ringwise.server.execute.shapes import Members, plan, read, step
 from ringwise.server.execute.view import DONE, View
@@ -77,14 +77,12 @@ def lrange(view: View, key: Key, start: int, stop: int) -> Value:
     )
 
 
-def _negatable(_view: View, text: bytes) -> int:
-    if (number := integer_of(text)) < -_LONG_MAX:
-        raise CommandError(f"ERR value is out of range, value must between {-_LONG_MAX} and {_LONG_MAX}")
-    return number
+_negatable = in_range(f"ERR value is out of range, value must between {-_LONG_MAX} and {_LONG_MAX}", -_LONG_MAX)
 
 
 def _rank(view: View, text: bytes) -> int:
-    if not (rank := _negatable(view, text)):
+    rank: int = _negatable(view, text)
+    if not rank:
         raise CommandError(_RANK_0)
     return rank
 

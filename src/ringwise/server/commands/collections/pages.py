@@ -20,9 +20,8 @@ from ringwise.core.errors import OverLimit
 from ringwise.core.glob import EVERY_KEY, PATTERN_BYTES_MAX, Matches, matcher
 from ringwise.core.slices import paced
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.long_replies import most_members
-from ringwise.server.execute.parser import Late, Options
+from ringwise.server.execute.parser import Late, Options, in_range
 from ringwise.wire.replies import PIECE_BYTES, Value
 
 SCAN_COUNT = 10
@@ -53,10 +52,7 @@ def matcher_of(pattern: bytes) -> Matches | None:
     return None if pattern == EVERY_KEY else matcher(checked_pattern(pattern))
 
 
-def _count(_view: object, text: bytes) -> int:
-    if (count := integer_of(text)) < 1:
-        raise CommandError(SYNTAX)
-    return count
+_count = in_range(SYNTAX, 1)
 
 
 Cursor: TypeAlias = Annotated[int, lambda _view, text: cursor_of(text)]

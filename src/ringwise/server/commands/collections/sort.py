@@ -26,7 +26,7 @@ from ringwise.server.execute.arguments import limit_for
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.groups import wants_one_moment
 from ringwise.server.execute.long_replies import array_reply
-from ringwise.server.execute.parser import REPEATED, Key, Options, integer
+from ringwise.server.execute.parser import REPEATED, Key, Options
 from ringwise.server.execute.plan import ANSWERED, PlanView
 from ringwise.server.execute.shapes import across, plan, read
 from ringwise.server.execute.steps import at_one_moment
@@ -73,7 +73,7 @@ def _pattern(_view: View, word: bytes) -> _Pattern:
 class _SortOptions(Options):
     by: Annotated[Sequence[_Pattern], _pattern, REPEATED] = ()  # the last one counts, unless one names no key
     get: Annotated[Sequence[_Pattern], _pattern, REPEATED] = ()
-    limit: Annotated[tuple[int, int], integer()] = (0, -1)  # offset and count
+    limit: tuple[int, int] = (0, -1)  # offset and count
     descends: Annotated[bool, LastOf(ASC=False, DESC=True)] = False
     alpha: bool = False
     store: Key | None = None

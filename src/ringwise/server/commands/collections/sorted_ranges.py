@@ -25,7 +25,7 @@ from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute import large_copies
 from ringwise.server.execute.function import always
 from ringwise.server.execute.long_replies import array_reply
-from ringwise.server.execute.parser import ENDS_ARITY, ONCE, Key, OneOf, Options, choice, integer
+from ringwise.server.execute.parser import ENDS_ARITY, ONCE, Key, OneOf, Options, choice
 from ringwise.server.execute.queries import query, run_query
 from ringwise.server.execute.shapes import plan, read
 from ringwise.server.execute.view import View
@@ -33,7 +33,7 @@ from ringwise.wire.replies import NULL_ARRAY, Double, Encoded, Value, bulk
 
 
 class _Limit(Options):
-    limit: Annotated[tuple[int, int], integer()] = (0, -1)  # offset and count
+    limit: tuple[int, int] = (0, -1)  # offset and count
 
 
 class _Order(_Limit):

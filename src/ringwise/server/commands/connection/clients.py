@@ -156,7 +156,7 @@ class _Filters(Options):
     addr: Annotated[Sequence[str], _address, REPEATED] = ()
     laddr: Annotated[Sequence[str], _address, REPEATED] = ()
     type: Annotated[Sequence[str], _type, REPEATED] = ()
-    maxage: Annotated[Sequence[int], integer(), REPEATED] = ()
+    maxage: Annotated[Sequence[int], REPEATED] = ()
     user: Annotated[Sequence[bytes], _user, REPEATED] = ()
     skipme: Annotated[int, choice(YES=True, NO=False)] = True
     scope: Annotated[bytes, _scope] = b""

@@ -93,7 +93,7 @@ def readonly(call: Call, reads_replicas: bool) -> None:
 
 class _HelloOptions(Options):
     setname: Annotated[bytes | None, lambda _call, name: checked_name(name)] = None
-    auth: Annotated[tuple[bytes, bytes], lambda _call, word: word] = NO_LOGIN
+    auth: tuple[bytes, bytes] = NO_LOGIN
 
     @staticmethod
     def refusal(_view: object, word: bytes) -> str:

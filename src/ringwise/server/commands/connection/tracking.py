@@ -14,7 +14,7 @@ from ringwise.server.connection.subscriber import Subscriber
 from ringwise.server.connection.tracker import Tracker
 from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.execute.call import Call
-from ringwise.server.execute.parser import REPEATED, Options, choice, integer
+from ringwise.server.execute.parser import REPEATED, Options, choice
 from ringwise.server.execute.planned import planned
 from ringwise.server.execute.view import DONE
 from ringwise.wire.replies import OK, Encoded, Value, bulk
@@ -24,8 +24,8 @@ _SWITCH = "before disabling tracking for this client, and then re-enabling it wi
 
 
 class _TrackingOptions(Options):
-    redirect: Annotated[Sequence[int], integer(), REPEATED] = ()
-    prefix: Annotated[Sequence[bytes], lambda _call, word: word, REPEATED] = ()
+    redirect: Annotated[Sequence[int], REPEATED] = ()
+    prefix: Annotated[Sequence[bytes], REPEATED] = ()
     bcast: bool = False
     optin: bool = False
     optout: bool = False

@@ -6,8 +6,6 @@ RW.XDUMP and RW.XLOAD carry the rows of a stream (types/stream_rows.py), since X
 
 from __future__ import annotations
 
-from typing import Annotated, TypeAlias
-
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.config import WHOLE_BYTES_MAX
 from ringwise.core.data.collections.large import is_large_collection, is_only_large_collection
@@ -39,11 +37,10 @@ from ringwise.server.execute.view import DONE, View
 from ringwise.wire.replies import Encoded, LongArray, Value
 
 FIRST_BYTES_MAX = 16 * 1024  # of a collection that comes with the first reply
-Cursor: TypeAlias = Annotated[bytes | None, lambda _view, text: text]
 
 
 @read
-def rw_dump(view: View, key: Key, cursor: Cursor = None) -> Value:
+def rw_dump(view: View, key: Key, cursor: bytes | None = None) -> Value:
     """Answers RW.DUMP with the key's context, its visible version if the key exists, and its older siblings.
 
     A version is [type, value, expiry in wall ms or 0, content type, flags]. The value of a collection is a list, as in the
@@ -56,7 +53,7 @@ def rw_dump(view: View, key: Key, cursor: Cursor = None) -> Value:
 
 
 @planned
-def rw_dumpcopy(call: Call, key: Key, cursor: Cursor = None) -> Value:
+def rw_dumpcopy(call: Call, key: Key, cursor: bytes | None = None) -> Value:
     """Does as RW.DUMP, but takes a linearizable key as the answering owners have it, without their agreement (V10). Without a
     cursor, the reply has all members of a collection if they fit, because no other command could read them.
     """
@@ -75,9 +72,9 @@ def rw_dumpcopy(call: Call, key: Key, cursor: Cursor = None) -> Value:
 
 @read
 def rw_xdump(view: View, key: Key) -> Value:
-    stream_of(view, key)  # raises WrongType
+    stream = stream_of(view, key)
     check_shown(view.bucket, view.read(key), view.wall_ms)
-    values = copied_rows(stream) if (stream := stream_of(view, key)) else []
+    values = copied_rows(stream) if stream else []
     reply = LongArray()
     for at in range(0, len(values), READ_AT_ONCE):
         view.pause()

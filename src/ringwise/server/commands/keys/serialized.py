@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from io import BytesIO
-from typing import Annotated
 
 from msgspec import msgpack
 
@@ -35,7 +34,7 @@ from ringwise.server.commands.streams.stream_parts import stream_of
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import check_value, expiry_of, integer_of
 from ringwise.server.execute.function import always
-from ringwise.server.execute.parser import Key, Options, integer
+from ringwise.server.execute.parser import Key, Options
 from ringwise.server.execute.shapes import MEMBERS_AT_ONCE, read, step
 from ringwise.server.execute.view import DONE, View
 from ringwise.wire.replies import Value
@@ -103,8 +102,8 @@ def _members(view: View, key: bytes, kind: str) -> Iterator[Member]:
 class _RestoreOptions(Options):
     replace: bool = False
     absttl: bool = False
-    idletime: Annotated[int | None, integer()] = None
-    freq: Annotated[int | None, integer()] = None
+    idletime: int | None = None
+    freq: int | None = None
 
     def check(self) -> None:
         """Checks IDLETIME and FREQ as Redis does, although Ringwise ignores both."""

@@ -10,7 +10,6 @@ from ringwise.core.operations import stream_groups as groups
 from ringwise.core.operations.stream_groups import Claim, Delivered
 from ringwise.server.commands.streams.stream_parts import (
     EntryId,
-    at_least,
     bound_in,
     entry_reply,
     existing,
@@ -25,7 +24,7 @@ from ringwise.server.commands.streams.stream_parts import (
 from ringwise.server.errors import CommandError, wrong_options
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.function import always
-from ringwise.server.execute.parser import AnyOf, Convert, Data, Key, Options, integer
+from ringwise.server.execute.parser import AnyOf, Convert, Data, Key, Options, in_range, integer
 from ringwise.server.execute.shapes import plan, step
 from ringwise.server.execute.view import DONE, View
 from ringwise.wire.replies import Value
@@ -38,12 +37,8 @@ _NEEDS_KEY = (
 _subcommand = plan(step_if=always)  # a step whose key is not its first argument
 
 
-def _bytes_max(view: View) -> int:
-    return view.collection_bytes_max
-
-
 class _GroupOptions(Options):
-    entriesread: Annotated[int, at_least(UNKNOWN, "ERR value for ENTRIESREAD must be positive or -1")] = UNKNOWN
+    entriesread: Annotated[int, in_range("ERR value for ENTRIESREAD must be positive or -1", UNKNOWN)] = UNKNOWN
 
     @staticmethod
     def refusal(view: View, _word: bytes) -> str:
@@ -62,7 +57,7 @@ def create(view: View, _name: bytes, key: Key, group: Data, start: bytes, option
     last = stream.head().last if start == b"$" else id_in(start)
     if stream.row(group_name(group)) is not None:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
-    view.apply(key, groups.group_set, _bytes_max(view), stream, group, last, options.entriesread)
+    view.apply(key, groups.group_set, view.collection_bytes_max, stream, group, last, options.entriesread)
     return DONE
 
 
@@ -73,7 +68,7 @@ def set_id(view: View, _name: bytes, key: Key, group: bytes, start: bytes, optio
     if len(view.arguments) > 7:
         raise CommandError(wrong_options(view.arguments))
     last = stream.head().last if start == b"$" else bound_in(start)
-    view.apply(key, groups.group_set, _bytes_max(view), stream, group, last, options.entriesread)
+    view.apply(key, groups.group_set, view.collection_bytes_max, stream, group, last, options.entriesread)
     return DONE
 
 
@@ -90,7 +85,9 @@ def destroy(view: View, _name: bytes, key: Key, group: bytes) -> Value:
 def create_consumer(view: View, _name: bytes, key: Key, group: bytes, consumer: Data) -> Value:
     stream = existing(view, key, _NEEDS_KEY)
     return int(
-        view.apply(key, groups.consumer_create, _bytes_max(view), stream, group_of(stream, key, group), consumer)
+        view.apply(
+            key, groups.consumer_create, view.collection_bytes_max, stream, group_of(stream, key, group), consumer
+        )
     )
 
 
@@ -140,7 +137,9 @@ def xclaim(view: View, key: Key, name: bytes, consumer: Data, idle: bytes, *word
     options = _ClaimOptions.of(view, words[len(ids) :])
     at_ms = options.delivered_ms if 0 <= options.delivered_ms <= view.now_ms else view.now_ms
     claim = Claim(consumer, idle_ms, at_ms, not options.justid, options.retrycount, options.force, options.lastid)
-    return _claimed(view, claim, view.apply(key, groups.group_claim, _bytes_max(view), stream, group, claim, ids))
+    return _claimed(
+        view, claim, view.apply(key, groups.group_claim, view.collection_bytes_max, stream, group, claim, ids)
+    )
 
 
 class _AutoClaimOptions(Options):
@@ -163,6 +162,6 @@ def xautoclaim(
     claim = Claim(consumer, idle_ms, view.now_ms, not options.justid)
     count = min(options.count, CLAIMED_MAX)
     following, claimed, deleted = view.apply(
-        key, groups.group_claim_idle, _bytes_max(view), stream, group, claim, start, count
+        key, groups.group_claim_idle, view.collection_bytes_max, stream, group, claim, start, count
     )
     return [text_of(following), _claimed(view, claim, claimed), [text_of(each) for each in deleted]]

@@ -27,7 +27,6 @@ from ringwise.core.slices import paced
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.long_replies import array_reply, within_limit
-from ringwise.server.execute.parser import Convert
 from ringwise.server.execute.view import View
 from ringwise.wire.replies import NULL_ARRAY, Encoded, Pieces, Value, encode
 
@@ -77,17 +76,6 @@ def end_in(text: bytes) -> Id:
 
 EntryId: TypeAlias = Annotated[bytes, lambda _view, text: id_in(text)]
 Count: TypeAlias = Annotated[int, lambda _view, text: max(0, integer_of(text))]
-
-
-def at_least(least: int, trouble: str) -> Convert:
-    """Returns a converter with the error `trouble` for a number below `least`, and the usual one for any other word."""
-
-    def convert(_view: object, text: bytes) -> int:
-        if (number := integer_of(text)) < least:
-            raise CommandError(trouble)
-        return number
-
-    return convert
 
 
 def stream_of(view: View, key: bytes) -> Stream:

@@ -11,7 +11,6 @@ from ringwise.server.commands.streams.stream_parts import (
     BAD_ID,
     Count,
     EntryId,
-    at_least,
     end_in,
     existing,
     id_in,
@@ -22,7 +21,7 @@ from ringwise.server.commands.streams.stream_parts import (
 from ringwise.server.errors import SYNTAX, CommandError, wrong_arity
 from ringwise.server.execute.arguments import check_value, limit_for
 from ringwise.server.execute.function import always
-from ringwise.server.execute.parser import ONCE, SIGNED, Key, Late, OneOf, Options
+from ringwise.server.execute.parser import ONCE, SIGNED, Key, Late, OneOf, Options, in_range
 from ringwise.server.execute.plan import after_writes, whole_or_first_part
 from ringwise.server.execute.shapes import plan, read, step
 from ringwise.server.execute.view import DONE, View
@@ -32,7 +31,7 @@ TRIMMED_AT_ONCE = 1_000  # entries: a few milliseconds of the event loop
 LIMIT_DEFAULT = 100 * BLOCK  # of an approximate trim
 
 
-_length, _limit = (at_least(0, f"ERR The {name} argument must be >= 0.") for name in ("MAXLEN", "LIMIT"))
+_length, _limit = (in_range(f"ERR The {name} argument must be >= 0.", 0) for name in ("MAXLEN", "LIMIT"))
 _STRATEGIES = OneOf(
     MAXLEN=lambda view, text, is_rough: Trim(_length(view, text), b"", BLOCK if is_rough else 1),
     MINID=lambda _view, text, is_rough: Trim(ANY, id_in(text), BLOCK if is_rough else 1),
@@ -126,7 +125,7 @@ def _deleted_id(view: View, text: bytes) -> Id:
 
 
 class _HeadOptions(Options):
-    entriesadded: Annotated[int | None, at_least(0, "ERR entries_added must be positive")] = None
+    entriesadded: Annotated[int | None, in_range("ERR entries_added must be positive", 0)] = None
     maxdeletedid: Annotated[bytes, _deleted_id] = LEAST_ID
 
 

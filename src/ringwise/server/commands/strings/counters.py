@@ -18,8 +18,8 @@ from ringwise.core.data.record import COUNTER_MAX
 from ringwise.core.data.types.counter import INTEGER_MAX
 from ringwise.core.operations import counters
 from ringwise.server.errors import CommandError
-from ringwise.server.execute.arguments import decimal, integer_of
-from ringwise.server.execute.parser import Key, choice
+from ringwise.server.execute.arguments import decimal
+from ringwise.server.execute.parser import Key, choice, in_range
 from ringwise.server.execute.shapes import step
 from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value
@@ -65,10 +65,7 @@ def _session(_view: View, name: bytes) -> bytes:
     return name
 
 
-def _sequence(_view: View, text: bytes) -> int:
-    if not 1 <= (counter := integer_of(text)) <= COUNTER_MAX:
-        raise CommandError(f"ERR SEQ is a number from 1 to {COUNTER_MAX}")
-    return counter
+_sequence = in_range(f"ERR SEQ is a number from 1 to {COUNTER_MAX}", 1, COUNTER_MAX)
 
 
 def _overlapping(view: View, key: Key, level: Level) -> Level:

@@ -5,10 +5,8 @@ from __future__ import annotations
 from typing import Annotated
 
 from ringwise.core.operations import string_parts
-from ringwise.server.errors import CommandError
-from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.function import always
-from ringwise.server.execute.parser import Data, Key
+from ringwise.server.execute.parser import Data, Key, in_range
 from ringwise.server.execute.shapes import read, step
 from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value
@@ -24,10 +22,7 @@ def append(view: View, key: Key, suffix: Data) -> Value:
     return view.apply(key, string_parts.append, suffix, view.node.config.value_bytes_max)
 
 
-def _offset(_view: View, text: bytes) -> int:
-    if (offset := integer_of(text)) < 0:
-        raise CommandError("ERR offset is out of range")
-    return offset
+_offset = in_range("ERR offset is out of range", 0)
 
 
 @step(decides_if=always)
