@@ -9,7 +9,7 @@ from typing import Protocol
 from ringwise.core.cluster.document import Document
 from ringwise.core.errors import Failure
 from ringwise.core.undo.order import Order, Progress
-from ringwise.wire.replies import Value
+from ringwise.wire.replies import ReplyMap
 
 
 @dataclass
@@ -21,7 +21,7 @@ class Job:
     running: bool = True
     slot: int = 0  # the progress: all earlier slots are done
     error: str = ""
-    result: dict[bytes | str, Value] = field(default_factory=dict)
+    result: ReplyMap = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

@@ -137,6 +137,7 @@ Value: TypeAlias = (
     "bytes | str | int | float | bool | list[Value] | dict[bytes | str, Value] | set[str] | set[bytes]"
     " | Simple | Pieces | None"
 )
+ReplyMap: TypeAlias = dict[bytes | str, Value]
 
 
 def bulk(value: bytes) -> bytes:
@@ -153,6 +154,10 @@ def integer(number: int) -> bytes:
 def push(parts: list[bytes], protocol: int) -> bytes:
     """Returns a message of encoded parts, which is a push in RESP3, and an array in RESP2."""
     return b"%b%d\r\n%b" % (b">" if protocol == 3 else b"*", len(parts), b"".join(parts))
+
+
+def set_header(count: int, protocol: int) -> bytes:
+    return b"%b%d\r\n" % (b"~" if protocol == 3 else b"*", count)
 
 
 class LongArray:

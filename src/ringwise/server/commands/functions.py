@@ -22,7 +22,7 @@ from ringwise.server.execute.planned import planned
 from ringwise.server.execute.view import DONE
 from ringwise.server.node_interface import document_of
 from ringwise.server.scripting.lua.interpreter import interpreter
-from ringwise.wire.replies import Value
+from ringwise.wire.replies import ReplyMap, Value
 
 _FIRST_LINE = re.compile(rb"#!(?i:lua) +(?i:name)=(\w+)[ \r]*\n")
 
@@ -131,5 +131,5 @@ def _described(library: Library, with_code: bool) -> Value:
         {"name": name, "description": description or None, "flags": set(flags)}
         for name, description, flags in library.functions
     ]
-    fields: dict[bytes | str, Value] = {"library_name": library.name, "engine": "LUA", "functions": functions}
+    fields: ReplyMap = {"library_name": library.name, "engine": "LUA", "functions": functions}
     return {**fields, "library_code": library.code} if with_code else fields

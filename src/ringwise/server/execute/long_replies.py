@@ -41,10 +41,13 @@ def check_reply_size(size: int) -> None:
         raise too_long()
 
 
-def array_reply(header: bytes, count: int, elements: Iterable[bytes], stored_bytes: int = 0) -> Encoded | Pieces:
-    """Returns a reply of `header` and `count` encoded elements, in pieces if it is long. A worker thread may take the elements,
-    so the iterable must not pause. `stored_bytes` is the size of the collection, if the reply has all of it.
+def array_reply(count: int, elements: Iterable[bytes], stored_bytes: int = 0, header: bytes = b"") -> Encoded | Pieces:
+    """Returns an array of `count` encoded elements, in pieces if it is long. `header` replaces that of a plain array.
+
+    A worker thread may take the elements, so the iterable must not pause. `stored_bytes` is the size of the collection, if the
+    reply has all of it.
     """
+    header = header or b"*%d\r\n" % count
     left = iter(elements)
     if count <= PIECE_ELEMENTS:
         header = _piece(left, header)

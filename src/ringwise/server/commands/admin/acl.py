@@ -25,7 +25,7 @@ from ringwise.server.execute.call import Call, Command, CommandTable
 from ringwise.server.execute.planned import planned
 from ringwise.server.execute.view import DONE
 from ringwise.server.node_interface import document_of
-from ringwise.wire.replies import Double, Value
+from ringwise.wire.replies import Double, ReplyMap, Value
 
 PASSWORD_BITS, PASSWORD_BITS_MAX = 256, 4096
 LOG_SHOWN = 10
@@ -60,11 +60,11 @@ def getuser(call: Call) -> None:
         return
     account = rights.account
     first, *others = map(_described, account.selectors)
-    head: dict[bytes | str, Value] = {"flags": [*account.flags()], "passwords": [*account.hashes]}
+    head: ReplyMap = {"flags": [*account.flags()], "passwords": [*account.hashes]}
     call.answer({**head, **first, "selectors": [*others], "databases": account.bucket_rule()})
 
 
-def _described(selector: Selector) -> dict[bytes | str, Value]:
+def _described(selector: Selector) -> ReplyMap:
     keys = b" ".join(selector.key_rules())
     channels = b" ".join(selector.channel_rules())
     return {"commands": " ".join(selector.commands), "keys": keys, "channels": channels}

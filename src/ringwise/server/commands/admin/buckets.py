@@ -29,7 +29,7 @@ from ringwise.server.execute.parser import REPEATED, AnyOf, Options, choice, fol
 from ringwise.server.execute.planned import planned
 from ringwise.server.execute.view import DONE, View
 from ringwise.server.node_interface import Node, document_of
-from ringwise.wire.replies import OK, Value
+from ringwise.wire.replies import OK, ReplyMap, Value
 
 INT_MAX = 2**31 - 1  # Redis's own limit, which its error names
 
@@ -204,9 +204,9 @@ def _has_keys(call: Call) -> bool:
         ) from error
 
 
-def described(rules: BucketRules) -> dict[bytes | str, Value]:
+def described(rules: BucketRules) -> ReplyMap:
     log = "on" if rules.log else "off"
-    of_memory: dict[bytes | str, Value] = {"max_mb": rules.max_mb, "eviction": rules.eviction, "log": log}
+    of_memory: ReplyMap = {"max_mb": rules.max_mb, "eviction": rules.eviction, "log": log}
     return {
         "bucket": rules.label,
         "number": rules.number,

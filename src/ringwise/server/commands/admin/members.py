@@ -47,7 +47,7 @@ from ringwise.server.execute.parser import (
 )
 from ringwise.server.execute.planned import planned
 from ringwise.server.node_interface import Node, document_of, is_up
-from ringwise.wire.replies import Value
+from ringwise.wire.replies import ReplyMap, Value
 
 RACK_BYTES_MAX = 255
 
@@ -123,7 +123,7 @@ def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Value:
 def _aborted(node: Node, document: Document) -> Value:
     """Returns the reply to ABORT, which names the members that are down: those that it has removed, and those yet to leave."""
     leaving = [each for each in document.members if not each.weight and each.id not in document.former_ids]
-    down: dict[bytes | str, Value] = {
+    down: ReplyMap = {
         "removed": [each.name for each in document.former if each.epoch == document.epoch],
         "waits_for": [each.name for each in leaving if not is_up(node, each.id)],
     }
@@ -205,7 +205,7 @@ def _status(node: Node) -> Value:
     }
 
 
-def _outage(node: Node, document: Document, down: Collection[NodeId]) -> dict[bytes | str, Value]:
+def _outage(node: Node, document: Document, down: Collection[NodeId]) -> ReplyMap:
     """Returns what follows if the members that are down are lost. admin/next_step.py chooses its advice by that."""
     lost = losses(document, down) if down else []
     return {
@@ -216,7 +216,7 @@ def _outage(node: Node, document: Document, down: Collection[NodeId]) -> dict[by
     }
 
 
-def _under_way(node: Node, document: Document) -> dict[bytes | str, Value]:
+def _under_way(node: Node, document: Document) -> ReplyMap:
     """Returns how many slots each member is copying now, and how many their new owners already have."""
     arriving = Counter[str]()
     switched = 0
@@ -229,7 +229,7 @@ def _under_way(node: Node, document: Document) -> dict[bytes | str, Value]:
     return {"arriving": {name.encode(): size for name, size in arriving.items()}, "switched": switched}
 
 
-def _sets(document: Document) -> dict[bytes | str, Value]:
+def _sets(document: Document) -> ReplyMap:
     """Returns the number of distinct sets of owners, and whether regrouping is worthwhile, unless a change is under way."""
     if document.settled:
         return {}
@@ -268,7 +268,7 @@ def _described(node: Node, document: Document, result: Preview) -> Value:
     slots_now, _ = count_slots(document)
     present = {member.name: slots_now[member.id] for member in document.members}
 
-    def amount(slots: int) -> dict[bytes | str, Value]:
+    def amount(slots: int) -> ReplyMap:
         keys = round(slots * keys_in_slot)
         return {"slots": slots, "keys": keys, "bytes": keys * estimate.record_bytes}
 

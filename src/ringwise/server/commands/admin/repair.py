@@ -9,7 +9,7 @@ from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.planned import planned
 from ringwise.server.execute.view import DONE
-from ringwise.wire.replies import Value
+from ringwise.wire.replies import ReplyMap, Value
 
 
 @planned
@@ -30,7 +30,7 @@ def rw_repair(call: Call, *words: bytes) -> Value:
 def _status(repair: AntiEntropy, topology: Topology) -> Value:
     peer = repair.with_peer
     report = repair.report
-    status: dict[bytes | str, Value] = {
+    status: ReplyMap = {
         "running": int(repair.running),
         "with": topology.members[peer].name if peer and peer in topology.members else "",
         "left": repair.left,

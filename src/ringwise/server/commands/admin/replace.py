@@ -12,7 +12,7 @@ from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.planned import planned
 from ringwise.server.node_interface import Node, members_up
-from ringwise.wire.replies import Value
+from ringwise.wire.replies import ReplyMap, Value
 
 MACHINE_NAME_BYTES_MAX = 512  # a host name, a rack and a data centre
 
@@ -50,7 +50,7 @@ def _status(node: Node) -> Value:
     }
 
 
-def copying(node: Node) -> dict[bytes | str, Value]:
+def copying(node: Node) -> ReplyMap:
     """Returns the reply fields that show how far this node has copied its data in bootstrap, in total and from each donor."""
     topology = node.topology
     bootstrap = node.maintenance.bootstrap

@@ -15,7 +15,7 @@ from ringwise.server.connection.cluster_map import cluster_port
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.planned import planned
-from ringwise.wire.replies import NULL_ARRAY, Simple, Value
+from ringwise.wire.replies import NULL_ARRAY, ReplyMap, Simple, Value
 
 NO_SUCH_MASTER = "ERR No such master with that name"  # Redis's words
 NO_QUORUM = "NOQUORUM neither this node nor one that it has asked is ready"
@@ -138,6 +138,6 @@ def _master(call: Call, name: bytes, named: Member | None) -> Value:
     }
 
 
-def _instance(name: bytes | str, member: Member, flags: str) -> dict[bytes | str, Value]:
-    address: dict[bytes | str, Value] = {"name": name, "ip": member.public_host, "port": str(member.port)}
+def _instance(name: bytes | str, member: Member, flags: str) -> ReplyMap:
+    address: ReplyMap = {"name": name, "ip": member.public_host, "port": str(member.port)}
     return address | {"runid": member_name(member.id), "flags": flags}

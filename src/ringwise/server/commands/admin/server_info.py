@@ -40,7 +40,7 @@ from ringwise.server.execute.view import DONE
 from ringwise.server.jobs import LastBackups
 from ringwise.server.monitoring.hot_keys import NAMED_MAX
 from ringwise.server.node_interface import Node, default_level, members_up
-from ringwise.wire.replies import OK, Simple, Value, Verbatim
+from ringwise.wire.replies import OK, ReplyMap, Simple, Value, Verbatim
 
 
 @planned
@@ -129,7 +129,7 @@ def _info(each: Command) -> Value:
 
 
 def _docs(each: Command) -> Value:
-    docs: dict[bytes | str, Value] = {"summary": each.summary, "since": "0.1.0", "group": each.group}
+    docs: ReplyMap = {"summary": each.summary, "since": "0.1.0", "group": each.group}
     if each.subcommands:
         docs["subcommands"] = {sub.full_name: _docs(sub) for sub in each.subcommands}
     return docs

@@ -12,7 +12,7 @@ from ringwise.server.execute.call import Call
 from ringwise.server.execute.parser import integer
 from ringwise.server.execute.planned import planned
 from ringwise.wire.refusals import REASONS, field_of
-from ringwise.wire.replies import OK, Value
+from ringwise.wire.replies import OK, ReplyMap, Value
 
 Sections = dict[str, dict[str, object]]
 _DENIALS = {AUTH: "auth", COMMAND: "cmd", KEY: "key", CHANNEL: "channel", BUCKET: "db"}
@@ -99,7 +99,7 @@ def slowlog_reset(call: Call) -> None:
 def latency_histogram(call: Call) -> None:
     """For each bound in microseconds, a histogram has the number of calls that took no longer."""
     wanted = {name.decode("ascii", "replace").lower() for name in call.arguments[2:]}
-    reply: dict[bytes | str, Value] = {}
+    reply: ReplyMap = {}
     for name, buckets in sorted(call.client.clients.durations.buckets.items()):
         if name in wanted or not wanted:
             bounds = sorted(buckets)

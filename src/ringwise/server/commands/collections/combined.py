@@ -21,7 +21,7 @@ from ringwise.server.execute.arguments import limit_for
 from ringwise.server.execute.large_copies import place_large
 from ringwise.server.execute.long_replies import PIECE_ELEMENTS, REPLY_BYTES_MAX, array_reply
 from ringwise.server.execute.view import View
-from ringwise.wire.replies import Value, bulk
+from ringwise.wire.replies import Value, bulk, set_header
 
 MEMBER_BYTES = 36  # the least that a record needs for each member, beside the member's name
 KEPT_BYTES_MAX = 2 * 1024 * 1024  # of a reply that is computed only once
@@ -48,7 +48,7 @@ def as_set(view: View, result: Result) -> Value:
         return set(first)
     again = (name for name, score in result().candidates if score is not None)
     members = map(bulk, first if size == len(first) else again)
-    return array_reply(b"%b%d\r\n" % (b"~" if view.protocol == 3 else b"*", size), size, members)
+    return array_reply(size, members, header=set_header(size, view.protocol))
 
 
 def by_score(result: Result) -> list[ScoredMember]:

@@ -250,7 +250,7 @@ def _all_within(all_: Ranked, centre: Place, area: Area) -> Iterator[tuple[float
 def _reply(view: View, key: bytes, search: _Search) -> Value:
     matches = _matches(view, key, search)
     elements = map(partial(_described, search.options, view.protocol), matches)
-    return array_reply(b"*%d\r\n" % len(matches), len(matches), elements)
+    return array_reply(len(matches), elements)
 
 
 def _described(options: _ResultOptions, protocol: int, match: _Match) -> bytes:

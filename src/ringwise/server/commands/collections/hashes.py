@@ -20,7 +20,7 @@ from ringwise.server.execute.long_replies import array_reply, within_limit
 from ringwise.server.execute.parser import Data, Key, Late, Member, MemberPairs, NewMember, choice
 from ringwise.server.execute.shapes import Members, read, step
 from ringwise.server.execute.view import View
-from ringwise.wire.replies import PIECE_BYTES, Value, bulk
+from ringwise.wire.replies import PIECE_BYTES, ReplyMap, Value, bulk
 
 
 def _pairs(view: View, key: Key, *pairs: Data, reply: Value = None) -> tuple[bytes, int, Sequence[bytes], Value]:
@@ -77,17 +77,17 @@ def hmget(view: View, key: Key, *names: Member) -> Value:
 def hgetall(view: View, key: Key) -> Value:
     """Sorts the fields by name, or as HSCAN does if the hash is too large. HKEYS and HVALS use that order, too."""
     if type(fields := view.fields(key)) is not LazyMapping or (size := size_of(view.read(key))) <= PIECE_BYTES:
-        return dict[bytes | str, Value](sorted(fields.items()))
+        return ReplyMap(sorted(fields.items()))
     header = b"%%%d\r\n" % len(fields) if view.protocol == 3 else b"*%d\r\n" % (2 * len(fields))
     elements = (bulk(name) + bulk(value) for name, value in fields.pairs())
-    return array_reply(header, len(fields), elements, _living_share(fields, size))
+    return array_reply(len(fields), elements, _living_share(fields, size), header)
 
 
 @read
 def hkeys(view: View, key: Key) -> Value:
     if type(fields := view.fields(key)) is not LazyMapping or size_of(view.read(key)) <= PIECE_BYTES:
         return list[Value](sorted(fields))
-    return array_reply(b"*%d\r\n" % len(fields), len(fields), map(bulk, fields))
+    return array_reply(len(fields), map(bulk, fields))
 
 
 @read
@@ -95,7 +95,7 @@ def hvals(view: View, key: Key) -> Value:
     if type(fields := view.fields(key)) is not LazyMapping or (size := size_of(view.read(key))) <= PIECE_BYTES:
         return [value for _, value in sorted(fields.items())]
     elements = (bulk(value) for _, value in fields.pairs())
-    return array_reply(b"*%d\r\n" % len(fields), len(fields), elements, _living_share(fields, size))
+    return array_reply(len(fields), elements, _living_share(fields, size))
 
 
 def _living_share(fields: LazyMapping[bytes], size: int) -> int:

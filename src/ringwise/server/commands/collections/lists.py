@@ -72,9 +72,7 @@ def lrange(view: View, key: Key, start: int, stop: int) -> Value:
     size = size_of(view.read(key))
     if size <= PIECE_BYTES:
         return list(found.between(first, end))
-    return array_reply(
-        b"*%d\r\n" % count, count, map(bulk, found.each_between(first, end)), size * (count == len(found))
-    )
+    return array_reply(count, map(bulk, found.each_between(first, end)), size * (count == len(found)))
 
 
 _negatable = in_range(f"ERR value is out of range, value must between {-_LONG_MAX} and {_LONG_MAX}", -_LONG_MAX)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from functools import partial
 from random import Random
 
@@ -48,8 +48,3 @@ def by_chance[C: Collection[bytes]](
     if wanted <= PACED_AT_ONCE or type(view.read(key)) is bytes:
         return reply(view.rng)
     return beside_the_loop(partial(reply, Random(view.rng.getrandbits(62))))
-
-
-def pairs(view: View, of: Sequence[tuple[bytes, Value]]) -> Value:
-    """Returns pairs as a reply: a list of two-element lists in RESP3, and one flat list in RESP2."""
-    return [list[Value](pair) for pair in of] if view.protocol == 3 else [part for pair in of for part in pair]

@@ -23,7 +23,7 @@ from ringwise.server.execute.parser import Counted, Key, Late, Member, NewMember
 from ringwise.server.execute.queries import query, run_query
 from ringwise.server.execute.shapes import Members, plan, read, step
 from ringwise.server.execute.view import View
-from ringwise.wire.replies import PIECE_BYTES, Encoded, Value, bulk, in_set_order, is_integer_set
+from ringwise.wire.replies import PIECE_BYTES, Encoded, Value, bulk, in_set_order, is_integer_set, set_header
 
 PopCount: TypeAlias = Annotated[int | None, integer("ERR value is out of range, must be positive", 0)]
 KEY_COUNT = integer("ERR numkeys should be greater than 0", 1)
@@ -49,8 +49,7 @@ def spop(view: View, key: Key, count: PopCount = None) -> Value:
 def smembers(view: View, key: Key) -> Value:
     if type(members := view.members(key)) is dict or (size := size_of(view.read(key))) <= PIECE_BYTES:
         return set(members)
-    header = b"%b%d\r\n" % (b"~" if view.protocol == 3 else b"*", len(members))
-    return array_reply(header, len(members), map(bulk, members), size)
+    return array_reply(len(members), map(bulk, members), size, set_header(len(members), view.protocol))
 
 
 @read

@@ -166,7 +166,7 @@ def _values(view: View, elements: list[bytes], patterns: Sequence[_Pattern]) -> 
 
 def _reply(view: View, values: Values) -> Value:
     protocol = view.protocol
-    return array_reply(b"*%d\r\n" % len(values), len(values), (encode(value, protocol) for value in values))
+    return array_reply(len(values), (encode(value, protocol) for value in values))
 
 
 def _store(view: View, target: bytes, values: Values) -> int:

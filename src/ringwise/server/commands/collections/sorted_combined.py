@@ -21,15 +21,14 @@ from ringwise.core.data.types.or_map import SORTED
 from ringwise.server.commands.collections import combined
 from ringwise.server.commands.collections.operands import operands_of
 from ringwise.server.commands.collections.sets import CountOptions
-from ringwise.server.commands.collections.sorted_sets import WithScores, score_in, scored_replies
+from ringwise.server.commands.collections.sorted_sets import WithScores, long_in_order, score_in
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.function import always
-from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import EACH_KEY, Counted, Key, Late, Options, choice
 from ringwise.server.execute.shapes import plan, read
 from ringwise.server.execute.view import View
-from ringwise.wire.replies import Value, bulk
+from ringwise.wire.replies import Value
 
 
 def _key_count(view: View, text: bytes) -> int:
@@ -63,10 +62,7 @@ def _result(view: View, how: Combine, keys: Sequence[bytes], options: Late[Any])
 def _reply(view: View, how: Combine, keys: Sequence[bytes], options: Late[Any]) -> Value:
     result = _result(view, how, keys, options)
     members = view.at_length(combined.by_score, result)
-    scores = options.get().withscores
-    header = b"*%d\r\n" % (len(members) * (2 if scores and view.protocol == 2 else 1))
-    elements = scored_replies(members, view.protocol) if scores else (bulk(name) for _, name in members)
-    return array_reply(header, len(members), elements)
+    return long_in_order(view, len(members), members, scores=options.get().withscores)
 
 
 def _store(view: View, target: bytes, how: Combine, keys: Sequence[bytes], options: Late[Any]) -> Value:

@@ -20,16 +20,15 @@ from ringwise.core.operations import sorted_sets
 from ringwise.core.slices import paced
 from ringwise.server.commands.collections import combined
 from ringwise.server.commands.collections.range_removal import RangeRemoval
-from ringwise.server.commands.collections.sorted_sets import WithScores, in_order, scored_replies
+from ringwise.server.commands.collections.sorted_sets import WithScores, in_order, long_in_order
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute import large_copies
 from ringwise.server.execute.function import always
-from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import ENDS_ARITY, ONCE, Key, OneOf, Options, choice
 from ringwise.server.execute.queries import query, run_query
 from ringwise.server.execute.shapes import plan, read
 from ringwise.server.execute.view import View
-from ringwise.wire.replies import NULL_ARRAY, Double, Encoded, Value, bulk
+from ringwise.wire.replies import NULL_ARRAY, Double, Encoded, Value
 
 
 class _Limit(Options):
@@ -96,9 +95,7 @@ def _in_range(view: View, key: bytes, range_: Range, scores: bool) -> Value:
     count, members = _checked(range_, scores).counted(all_ := ranked(view.scores(key)))
     if type(members) is list:
         return in_order(view, members, scores=scores)
-    header = b"*%d\r\n" % (2 * count if scores and view.protocol == 2 else count)
-    elements = scored_replies(members, view.protocol) if scores else (bulk(member) for _, member in members)
-    return array_reply(header, count, elements, size_of(view.read(key)) * (count == len(all_)))
+    return long_in_order(view, count, members, size_of(view.read(key)) * (count == len(all_)), scores=scores)
 
 
 def _checked(range_: Range, scores: bool = False) -> Range:

@@ -15,15 +15,16 @@ from ringwise.core.data.types.sorted_set import Ranked, ranked, score_of
 from ringwise.core.operations import sorted_sets
 from ringwise.core.operations.working_copy import GT, LT, NX, XX
 from ringwise.server.commands.collections.pages import COMPACT_MEMBERS_MAX, Cursor, PageOptions, page_reply
-from ringwise.server.commands.collections.random_members import by_chance, pairs
+from ringwise.server.commands.collections.random_members import by_chance
 from ringwise.server.commands.collections.sets import PopCount
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import limit_for
 from ringwise.server.execute.function import always
+from ringwise.server.execute.long_replies import array_reply
 from ringwise.server.execute.parser import AnyOf, Data, Key, Late, Member, MemberPairs, Options, choice
 from ringwise.server.execute.shapes import Members, read, step
 from ringwise.server.execute.view import View
-from ringwise.wire.replies import Double, Encoded, Value
+from ringwise.wire.replies import Double, Encoded, Value, bulk
 
 NOT_A_FLOAT = "ERR value is not a valid float"
 # With spaces between them. `float` reads such scores as Redis does, so very many need no Python for each.
@@ -102,12 +103,10 @@ def zrem(view: View, key: Key, *members: Member) -> Value:
 
 @step(decides_if=always)
 def zpop(view: View, key: Key, count: PopCount = None, *, highest: bool) -> Value:
-    members = with_scores(view.apply(key, sorted_sets.score_pop, 1 if count is None else count, highest))
-    return [part for pair in members for part in pair] if count is None else pairs(view, members)
-
-
-def with_scores(members: Ranked) -> list[tuple[bytes, Value]]:
-    return [(member, Double(score)) for score, member in members]
+    members = view.apply(key, sorted_sets.score_pop, 1 if count is None else count, highest)
+    pairs: list[list[Value]] = [[member, Double(score)] for score, member in members]
+    is_flat = count is None or view.protocol == 2
+    return [part for pair in pairs for part in pair] if is_flat else [*pairs]
 
 
 def _score(scores: Scores, member: bytes) -> Value:
@@ -158,6 +157,15 @@ def in_order(view: View, members: Ranked, *, scores: bool) -> Value:
         return [member for _, member in members]
     count = len(members) if view.protocol == 3 else 2 * len(members)
     return Encoded(b"*%d\r\n%b" % (count, b"".join(scored_replies(members, view.protocol))))
+
+
+def long_in_order(
+    view: View, count: int, members: Iterable[tuple[float, bytes]], stored_bytes: int = 0, *, scores: bool
+) -> Value:
+    """Does as `in_order` for `count` members, which may be so many that the reply comes in pieces."""
+    header = b"*%d\r\n" % (2 * count if scores and view.protocol == 2 else count)
+    elements = scored_replies(members, view.protocol) if scores else (bulk(member) for _, member in members)
+    return array_reply(count, elements, stored_bytes, header)
 
 
 def scored_replies(members: Iterable[tuple[float, bytes]], protocol: int) -> Iterator[bytes]:

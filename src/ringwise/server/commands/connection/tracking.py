@@ -17,7 +17,7 @@ from ringwise.server.execute.call import Call
 from ringwise.server.execute.parser import REPEATED, Options, choice
 from ringwise.server.execute.planned import planned
 from ringwise.server.execute.view import DONE
-from ringwise.wire.replies import OK, Encoded, Value, bulk
+from ringwise.wire.replies import OK, Encoded, Value, bulk, set_header
 
 PREFIXES_MAX = 256  # of a node. Each owner compares every written key with all of them
 _SWITCH = "before disabling tracking for this client, and then re-enabling it with a different mode."
@@ -135,5 +135,5 @@ def info(call: Call) -> None:
             "broken_redirect": tracker.has_lost_target,
         }
     names = [bulk(name.encode()) for name, is_set in flags.items() if is_set]  # a set, but in the order of Redis
-    shown = Encoded(b"%b%d\r\n%b" % (b"~" if call.client.protocol == 3 else b"*", len(names), b"".join(names)))
+    shown = Encoded(set_header(len(names), call.client.protocol) + b"".join(names))
     call.answer({"flags": shown, "redirect": _redirect_of(tracker), "prefixes": [*tracker.prefixes] if tracker else []})

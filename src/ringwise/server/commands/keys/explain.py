@@ -34,7 +34,7 @@ from ringwise.server.commands.keys.key_info import type_of
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.parser import Key
 from ringwise.server.execute.planned import planned
-from ringwise.wire.replies import Value
+from ringwise.wire.replies import ReplyMap, Value
 
 LEVELS = (ONE, QUORUM, STRONG, ALL)
 LOCAL_LEVELS = (LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG)
@@ -47,9 +47,7 @@ def rw_explain(call: Call, key: Key) -> Value:
     return explanation_reply(explanation, node.topology, node.now.wall_ms, node.bucket.number)
 
 
-def explanation_reply(
-    explanation: Explanation, topology: Topology, wall_ms: int, bucket: int = 0
-) -> dict[bytes | str, Value]:
+def explanation_reply(explanation: Explanation, topology: Topology, wall_ms: int, bucket: int = 0) -> ReplyMap:
     all_records = _records_of(explanation)
     merged = _merged(all_records)
     siblings = reading.siblings(merged, wall_ms) if merged else []
@@ -162,7 +160,7 @@ _MAP_ROLES = {
 }
 
 
-def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> dict[bytes | str, Value]:
+def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> ReplyMap:
     state = "deleted" if sibling.tombstone else "live" if reading.is_live(sibling, wall_ms) else "expired"
     value = b"" if sibling.tombstone else sibling.value
     content_type = sibling.content_type
@@ -205,7 +203,7 @@ def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> dict[bytes | str, 
 def _reads_by_level(explanation: Explanation, topology: Topology, wall_ms: int) -> Value:
     """Returns, for each level, the values that a GET of the key could return to a client of this node."""
     answered = {copy.owner: copy.record for copy in explanation.copies if copy.state == ANSWERED}
-    reads: dict[bytes | str, Value] = {}
+    reads: ReplyMap = {}
     number = topology.owner_set[explanation.slot]
     for level in LOCAL_LEVELS if topology.spans_datacenters else ():
         local = topology.in_scope(number, level.read_scope)

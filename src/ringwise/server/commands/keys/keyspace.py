@@ -84,7 +84,7 @@ def _page_in(slots: int, walk: Walk, names: int, names_only: bool) -> Page | Non
 
 def keys(call: Call, pattern: bytes) -> Value:
     matching = matching_keys(call, pattern, KEYS_MAX)
-    return array_reply(b"*%d\r\n" % len(matching), len(matching), map(bulk, matching))
+    return array_reply(len(matching), map(bulk, matching))
 
 
 def dbsize(call: Call) -> Value:

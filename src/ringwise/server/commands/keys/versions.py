@@ -33,7 +33,7 @@ from ringwise.server.execute.function import always
 from ringwise.server.execute.parser import ONCE, Data, Key, OneOf, Options, followed
 from ringwise.server.execute.shapes import plan, read, step
 from ringwise.server.execute.view import View
-from ringwise.wire.replies import Value
+from ringwise.wire.replies import ReplyMap, Value
 
 
 @read
@@ -44,7 +44,7 @@ def rw_get(view: View, key: Key) -> Value:
     is_long = is_long_to_show(record) and check_shown(bucket, record, view.wall_ms)
     siblings = [_sibling(each, view.now_ms) for each in (beside_the_loop(show) if is_long else show())]
     context = versions.context_of(record)
-    reply: dict[bytes | str, Value] = {
+    reply: ReplyMap = {
         "siblings": siblings,
         "context": context.token(bucket.context_key(key)),
         "clock": clock_of(view.node.topology, context),
@@ -55,7 +55,7 @@ def rw_get(view: View, key: Key) -> Value:
     return reply
 
 
-def _fallback(view: View) -> dict[bytes | str, Value]:
+def _fallback(view: View) -> ReplyMap:
     """Returns the reply field that warns the client that a read at this level may miss a write (R2)."""
     return {"stand_in": 1} if view.sloppy else {}
 

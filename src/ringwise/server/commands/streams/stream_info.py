@@ -30,12 +30,10 @@ from ringwise.server.execute.long_replies import joined
 from ringwise.server.execute.parser import Key, Late, Rest
 from ringwise.server.execute.shapes import read
 from ringwise.server.execute.view import View
-from ringwise.wire.replies import NULL_ARRAY, Encoded, Pieces, Value
+from ringwise.wire.replies import NULL_ARRAY, Encoded, Pieces, ReplyMap, Value
 
 FULL_COUNT_DEFAULT = 10
 GROUPS_AT_ONCE = 50  # a few milliseconds
-
-Described = dict[bytes | str, Value]
 
 
 class _Wanted(NamedTuple):
@@ -89,7 +87,7 @@ def consumers(view: View, _name: bytes, key: Key, group: bytes) -> Value:
     stream = existing(view, key)
     now_ms = view.now_ms
     counts = stream.pending_counts(group_of(stream, key, group).name)
-    described: Iterator[Described] = (
+    described: Iterator[ReplyMap] = (
         {
             "name": each.name,
             "pending": counts[each.name],
@@ -101,7 +99,7 @@ def consumers(view: View, _name: bytes, key: Key, group: bytes) -> Value:
     return array_of(view, described)
 
 
-def _progress(stream: Stream, group: Group) -> Described:
+def _progress(stream: Stream, group: Group) -> ReplyMap:
     """Returns how far a group has read. The lag is null while the group has yet to catch up after a partition."""
     return {
         "last-delivered-id": text_of(group.last),
@@ -113,7 +111,7 @@ def _progress(stream: Stream, group: Group) -> Described:
 @read
 def groups(view: View, _name: bytes, key: Key) -> Value:
     stream = existing(view, key)
-    described: Iterator[Described] = (
+    described: Iterator[ReplyMap] = (
         {
             "name": each.name,
             "consumers": stream.count(section_of(rows.CONSUMERS, each.name)),
@@ -139,7 +137,7 @@ def stream_info(view: View, _name: bytes, key: Key, full: Late[Annotated[int | N
     count = full.get()
     head, length, first = Counts.of(stream)
     blocks = -(-length // BLOCK)  # there is no radix tree, but clients expect its figures
-    described: Described = {
+    described: ReplyMap = {
         "length": length,
         "radix-tree-keys": blocks,
         "radix-tree-nodes": blocks + 1,
@@ -158,13 +156,13 @@ def stream_info(view: View, _name: bytes, key: Key, full: Late[Annotated[int | N
     return {**described, "entries": entries, "groups": array_of(view, in_full)}
 
 
-def _group_in_full(view: View, stream: Stream, group: Group, count: int) -> Described:
+def _group_in_full(view: View, stream: Stream, group: Group, count: int) -> ReplyMap:
     def first(pending: Iterable[Sibling], start: int) -> Value:
         found = map(Pending.of, map(value_of, islice(pending, count or None)))
         return array_of(view, ([text_of(each.id), *each[start:]] for each in found))
 
     counts = stream.pending_counts(group.name)
-    consumers: Iterator[Described] = (
+    consumers: Iterator[ReplyMap] = (
         {
             "name": each.name,
             "seen-time": each.seen_ms,

@@ -127,4 +127,4 @@ def array_of(view: View, values: Iterable[Value]) -> Encoded:
 def range_reply(view: View, key: bytes, count: int, entries: Iterable[Sibling]) -> Encoded | Pieces:
     """Returns `count` entries of a stream as an array reply. A long reply is encoded piece by piece while it is sent."""
     size = size_of(view.read(key)) if count > _FEW and count == stream_of(view, key).length() else 0
-    return array_reply(b"*%d\r\n" % count, count, (entry_reply(view, each.value) for each in entries), size)
+    return array_reply(count, (entry_reply(view, each.value) for each in entries), size)

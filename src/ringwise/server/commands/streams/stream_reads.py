@@ -181,9 +181,10 @@ def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Val
 
 def _delivered(view: View, values: list[bytes]) -> Encoded | Pieces:
     """Encodes delivered entries. Within a step they have no size limit, because they are already pending."""
-    header = b"*%d\r\n" % len(values)
     entries = map(partial(entry_reply, view), values)
-    return Encoded(header + b"".join(paced(entries))) if view.is_atomic else array_reply(header, len(values), entries)
+    if view.is_atomic:
+        return Encoded(b"*%d\r\n" % len(values) + b"".join(paced(entries)))
+    return array_reply(len(values), entries)
 
 
 def _deliver(view: View, options: _GroupOptions, key: bytes, after: Id, values: list[bytes]) -> None:
