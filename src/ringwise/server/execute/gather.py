@@ -15,33 +15,21 @@ from ringwise.server.execute.call import Call
 
 
 class Gather(Collector):
-    """Collects the outcomes of `count` reads or writes, and then calls `done`, or `failed` if any has failed."""
+    """Collects the outcomes of `count` reads or writes, and then calls `done`, even if some have failed."""
 
-    def __init__(
-        self,
-        call: Call,
-        count: int,
-        done: Callable[[Gather], None],
-        failed: Callable[[Gather], None] | None = None,
-    ) -> None:
+    def __init__(self, call: Call, count: int, done: Callable[[Gather], None]) -> None:
         self.call = call
         super().__init__(count)
         self._done = done
-        self._failed = failed
 
     def complete(self) -> None:
         try:
-            if not self.failures:
-                self._done(self)
-            elif self._failed is not None:
-                self._failed(self)
-            else:
-                self.call.fail(self.worst())
+            self._done(self)
         except Failure as failure:
             self.call.fail(failure)
         except Exception as error:
             self.call.client.transport.crash(error)
-        del self._done, self._failed  # which may keep this object
+        del self._done  # which may keep this object
 
     def is_abandoned(self, index: int) -> bool:
         return self.call.is_abandoned(0)

@@ -11,7 +11,6 @@ from ringwise.server.execute.call import Call
 from ringwise.server.execute.key_step import KeyStep
 from ringwise.server.execute.plan import PlanView, after_writes
 from ringwise.server.execute.shapes import StepFunction
-from ringwise.server.execute.view import NO_RECORDS, View
 from ringwise.wire.replies import Encoded, Value
 
 REMOVED_AT_ONCE = 250  # each may read a page
@@ -26,8 +25,7 @@ class RangeRemoval(StepFunction):
 
     def _in_one_step_or_many(self, view: PlanView) -> Value:
         name, key, start, stop = line = view.arguments
-        sent = View(view.node, line, view.protocol, view.bucket, view.wall_ms, view.now_ms, NO_RECORDS)
-        reply = view.outcome(view.step(key, KeyStep(COMMANDS, line, sent, self, self.parse(sent))))
+        reply = view.outcome(view.step(key, KeyStep(COMMANDS, line, view, self, self.parse(view))))
         if not reply.startswith(b"-ERR "):
             return Encoded(reply)
         by = name.upper().removeprefix(b"ZREMRANGEBY")

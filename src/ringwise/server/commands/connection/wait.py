@@ -66,8 +66,7 @@ def wait(call: Call) -> None:
 
     def confirm(r: int) -> None:
         level = Level(r=r, w=MAJORITY, repair=True, name=f"r={r}")
-        done = partial(confirmed, r)
-        gather = Outlines(call, len(keys), done, done)
+        gather = Outlines(call, len(keys), partial(confirmed, r))
         for index, key in enumerate(keys):
             call.node.get(key, level, gather, index)
 
