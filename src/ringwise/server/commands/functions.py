@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from functools import partial
 from typing import cast
 
 import hiredis
 
 from ringwise.core.cluster.document import Document, Library
 from ringwise.core.cluster.document_changes import ChangeRefused, check_libraries
-from ringwise.core.errors import Refused
-from ringwise.core.fibers import wait
+from ringwise.server.commands.admin.agreement import agree_once, tried_here
 from ringwise.server.commands.collections.pages import Pattern
 from ringwise.server.connection.cluster_map import cluster_port
 from ringwise.server.errors import CommandError, printable
@@ -93,24 +91,14 @@ def flush(call: Call, _name: bytes, *words: bytes) -> Value:
 
 def _change(call: Call, change: Callable[[list[Library]], list[Library]], reply: Value) -> Value:
     """Has the members agree on a change of the libraries, and returns `reply`."""
-    made: list[list[Library]] = []
 
     def following(document: Document) -> Document | None:
-        if document.libraries in made:
-            return None
         libraries = change(document.libraries)
         check_libraries(libraries)
-        made.append(libraries)
         return None if libraries == document.libraries else document.successor(libraries=libraries)
 
-    document = document_of(call.node)
-    try:
-        following(document)
-    except ChangeRefused as refusal:
-        raise Refused(refusal.reason) from None
-    made.clear()
-    call.hold_back_others()
-    wait(partial(call.node.topology_requests.change_buckets, following))
+    tried_here(call, following)
+    agree_once(call, following, lambda document: document.libraries)
     return reply
 
 

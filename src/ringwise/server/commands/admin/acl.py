@@ -8,15 +8,15 @@ from functools import partial
 from itertools import islice
 from typing import TypeAlias
 
-from ringwise.core.cluster.document import Document, User
+from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.users import with_users
 from ringwise.core.errors import Refused
-from ringwise.core.fibers import wait
 from ringwise.server.access.categories import CATEGORIES
 from ringwise.server.access.rights import DEFAULT_USER, Rights, default_rights, restricts_default, rights_of
 from ringwise.server.access.rules import Account, Selector
 from ringwise.server.access.users_file import accounts_in, checked_name
+from ringwise.server.commands.admin.agreement import agree_once, tried_here
 from ringwise.server.commands.redis_commands import GROUPS
 from ringwise.server.commands.unsupported import SUBCOMMANDS
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity, wrong_options
@@ -115,11 +115,8 @@ def _change(call: Call, changes_of: Callable[[Document], Changes]) -> None:
     """Has the members agree on the changes that `changes_of` computes. A client that removes its own user is disconnected after
     the reply.
     """
-    made: list[list[User]] = []
 
     def following(document: Document) -> Document | None:
-        if document.users in made:
-            return None
         try:
             rules = {name: None if each is None else each.rules() for name, each in changes_of(document).items()}
         except Refused as refusal:
@@ -128,16 +125,10 @@ def _change(call: Call, changes_of: Callable[[Document], Changes]) -> None:
             rules[DEFAULT_USER] = None
         changed = with_users(document, rules)
         check_peer_port(call, document, changed)
-        made.append((changed or document).users)
         return changed
 
     client = call.client
-    document = document_of(call.node)
-    try:
-        changed = following(document)
-    except ChangeRefused as refusal:
-        raise Refused(refusal.reason) from None
-    made.clear()
+    changed = tried_here(call, following)
     removes_own_user = (
         changed is not None
         and not client.login.has_admin_password
@@ -145,8 +136,7 @@ def _change(call: Call, changes_of: Callable[[Document], Changes]) -> None:
     )
     if removes_own_user:
         client.transport.close_when_answered()
-    call.hold_back_others()
-    wait(partial(call.node.topology_requests.change_buckets, following))
+    agree_once(call, following, lambda document: document.users)
 
 
 def check_peer_port(call: Call, document: Document, changed: Document | None) -> None:

@@ -24,6 +24,7 @@ from ringwise.server.execute.planned import planned
 from ringwise.server.execute.view import DONE
 from ringwise.server.jobs import Jobs
 from ringwise.server.node_interface import document_of
+from ringwise.wire.frame import MALFORMED
 from ringwise.wire.replies import Value
 
 
@@ -74,10 +75,7 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Value
     name = _name(backup)
     match action.upper(), words:
         case b"BEGIN", [buckets]:
-            try:
-                saved = msgspec.msgpack.decode(buckets, type=SavedBuckets)
-            except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-                raise Refused("these are not the buckets of a backup; use 'ringwise restore'") from error
+            saved = _decoded(buckets, SavedBuckets, "these are not the buckets of a backup; use 'ringwise restore'")
             if normalized(saved.key_events) != saved.key_events:
                 raise Refused("the setting of key events has unknown letters, so it is not that of a backup")
             change = partial(_begin_restore, call, name, saved, _checked(saved.users))
@@ -123,19 +121,22 @@ def _end_restore(call: Call, name: str, users: list[User], document: Document) -
     return changed
 
 
+def _decoded[T](packed: bytes, kind: type[T], trouble: str) -> T:
+    try:
+        return msgspec.msgpack.decode(packed, type=kind)
+    except MALFORMED as error:
+        raise Refused(trouble) from error
+
+
 def _note_in(packed: bytes) -> TaskNote:
     try:
         return decode_note(packed)
-    except (msgspec.MsgspecError, RecursionError) as error:
+    except MALFORMED as error:
         raise Refused("this is not the note of a task; use 'ringwise restore'") from error
 
 
 def _users_in(packed: bytes) -> list[User]:
-    try:
-        users = msgspec.msgpack.decode(packed, type=list[User])
-    except (msgspec.MsgspecError, RecursionError) as error:
-        raise Refused("these are not the users of a backup; use 'ringwise restore'") from error
-    return _checked(users)
+    return _checked(_decoded(packed, list[User], "these are not the users of a backup; use 'ringwise restore'"))
 
 
 def _checked(users: list[User]) -> list[User]:
@@ -173,10 +174,7 @@ def rw_undo(call: Call, action: bytes, *words: bytes) -> Value:
 
 def _order_in(packed: bytes) -> Order:
     """Returns the order of an undo in a client's argument. Raises Refused if the argument is none."""
-    try:
-        order = msgspec.msgpack.decode(packed, type=Order)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise Refused("this is no order of an undo; use 'ringwise undo'") from error
+    order = _decoded(packed, Order, "this is no order of an undo; use 'ringwise undo'")
     if not order.keepers or order.slots != sorted(set(order.slots)):
         raise Refused("an order names at least one member, and its slots ascend; use 'ringwise undo'")
     return order

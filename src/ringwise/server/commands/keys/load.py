@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from msgspec import MsgspecError, msgpack
+from msgspec import msgpack
 
 from ringwise.core.config import WHOLE_BYTES_MAX
 from ringwise.core.data.causal_context import Context
@@ -36,6 +36,7 @@ from ringwise.server.execute.parser import Data, Key
 from ringwise.server.execute.plan import PlanView, after_writes
 from ringwise.server.execute.shapes import plan
 from ringwise.server.execute.view import DONE, View
+from ringwise.wire.frame import MALFORMED
 from ringwise.wire.replies import Value
 
 _NO_PART = "ERR this is no part of a saved value; use 'ringwise restore --bucket --merge'"
@@ -68,7 +69,7 @@ def rw_merge(view: View, key: Key, *pieces: bytes) -> Value:
     encoded = b"".join(pieces)
     try:
         part = decode_part(encoded)
-    except (MsgspecError, UnicodeDecodeError, RecursionError) as error:
+    except MALFORMED as error:
         raise CommandError(_NO_PART) from error
     if len(part.members) > WORDS_MAX or not is_valid(part):
         raise CommandError(_NO_PART)
