@@ -6,6 +6,7 @@ from ringwise.server.connection.clients import Client
 from ringwise.server.connection.reply_queue import Batch
 from ringwise.server.execute.call import CommandTable
 from ringwise.server.monitoring.redaction import without_secrets
+from ringwise.server.monitoring.slow_log import Sender
 from ringwise.server.transactions.multi import QUEUED
 
 
@@ -32,8 +33,8 @@ def log_slow_command(client: Client, table: CommandTable, batch: Batch, index: i
     try:
         keys = command.keys_of(arguments) if command.accepts(len(arguments)) else []
         is_private = clients.is_admin_password is not None and (login.was_admin or client.may_be_admin)
-        who = client.transport.address, client.profile.name, login.rights.name
+        sender = Sender(client.transport.address, client.profile.name, login.rights.name, is_private)
         shown = without_secrets(table, arguments)
-        clients.slow_log.add(client.node, shown, keys, batch.began_ms, *who, is_private=is_private)
+        clients.slow_log.add(client.node, shown, keys, batch.began_ms, sender)
     except Exception as mistake:  # At the end of a turn, it would stop the node.
         client.transport.crash(mistake)

@@ -25,6 +25,15 @@ LATE_SHARE = 1 / 3
 LONG_TURN_MS = 2.0
 
 
+class Sender(NamedTuple):
+    """The connection that has sent a command."""
+
+    address: str
+    name: bytes
+    user: bytes  # is not shown
+    is_private: bool  # Only admins may see its commands (P3).
+
+
 class Entry(NamedTuple):
     """One slow command. Clients accept only the fields of Redis, so the late nodes are appended to the arguments."""
 
@@ -32,9 +41,7 @@ class Entry(NamedTuple):
     time_s: int
     duration_us: int
     arguments: list[bytes]
-    address: str
-    name: bytes
-    user: bytes = b""  # is not shown
+    sender: Sender
 
 
 @dataclass(slots=True)
@@ -71,7 +78,9 @@ class SlowLog:
 
     def shown(self, is_admin: bool, user: bytes | None = None) -> list[Entry]:
         """Returns the entries that this client may see, the newest first. With `user`, these are only that user's."""
-        entries = (each for each in (*self.entries, *(self.private if is_admin else ())) if user in (None, each.user))
+        entries = (
+            each for each in (*self.entries, *(self.private if is_admin else ())) if user in (None, each.sender.user)
+        )
         return sorted(entries, reverse=True)[: self.entries.maxlen]
 
     def clear(self, is_admin: bool) -> None:
@@ -80,25 +89,17 @@ class SlowLog:
             self.private.clear()
 
     def add(
-        self,
-        node: Node,
-        arguments: Sequence[bytes],
-        keys: Sequence[bytes],
-        began_ms: float,
-        address: str,
-        name: bytes,
-        user: bytes,
-        *,
-        is_private: bool,
+        self, node: Node, arguments: Sequence[bytes], keys: Sequence[bytes], began_ms: float, sender: Sender
     ) -> None:
         """Adds an entry for a command that `is_slow`, with the nodes that it had to wait for."""
         duration_us = round((self._now_ms - began_ms) * 1000)
-        shown = _shortened(arguments)
+        count = ARGUMENTS_MAX if len(arguments) <= ARGUMENTS_MAX else ARGUMENTS_MAX - 1
+        shown = shortened(arguments, count, ARGUMENT_BYTES_MAX)
         if duration_us >= 1000 and (late := self._late_nodes(node, keys, began_ms)):
             shown.append(f"(late: {', '.join(late)})".encode())
         self._last_id += 1
-        entries = self.private if is_private else self.entries
-        entries.appendleft(Entry(self._last_id, node.now.wall_ms // 1000, duration_us, shown, address, name, user))
+        entries = self.private if sender.is_private else self.entries
+        entries.appendleft(Entry(self._last_id, node.now.wall_ms // 1000, duration_us, shown, sender))
         self._room -= 1
         self._paid_ms = max(self._paid_ms, self._now_ms - BURST_MS) + ENTRY_MS
         if not self._room:
@@ -119,12 +120,12 @@ class SlowLog:
         return [f"{name} {wait_ms:.0f} ms" for name, wait_ms in sorted(waits_ms.items()) if wait_ms >= least_ms]
 
 
-def _shortened(arguments: Sequence[bytes]) -> list[bytes]:
-    count = len(arguments) if len(arguments) <= ARGUMENTS_MAX else ARGUMENTS_MAX - 1
+def shortened(words: Sequence[bytes], count: int, word_bytes_max: int) -> list[bytes]:
+    """Returns the beginnings of the first `count` words, and says in Redis's words how much is left out."""
     shown = [
         each
-        if len(each) <= ARGUMENT_BYTES_MAX
-        else b"%b... (%d more bytes)" % (each[:ARGUMENT_BYTES_MAX], len(each) - ARGUMENT_BYTES_MAX)
-        for each in arguments[:count]
+        if len(each) <= word_bytes_max
+        else b"%b... (%d more bytes)" % (each[:word_bytes_max], len(each) - word_bytes_max)
+        for each in words[:count]
     ]
-    return [*shown, b"... (%d more arguments)" % (len(arguments) - count)] if count < len(arguments) else shown
+    return [*shown, b"... (%d more arguments)" % (len(words) - count)] if count < len(words) else shown

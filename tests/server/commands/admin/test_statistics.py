@@ -9,7 +9,7 @@ from tests.server.terminals import SharedCluster
 from ringwise.server.commands.table import TABLE
 from ringwise.server.connection.clients import Clients
 from ringwise.server.monitoring.info_cache import BURST, REFILL_MS
-from ringwise.server.monitoring.slow_log import ENTRIES_A_TURN, SlowLog
+from ringwise.server.monitoring.slow_log import ENTRIES_A_TURN, Sender, SlowLog
 from ringwise.server.monitoring.statistics import CODES_MAX, NAMES_MAX, Errors
 
 
@@ -159,7 +159,7 @@ def test_a_long_overload_notes_fifty_slow_commands_a_second(ask):
     for now_ms[0] in range(5_000):
         log.next_turn(now_ms[0])
         while log.is_slow(now_ms[0] - 15):
-            log.add(ask.node, [b"PING"], [], now_ms[0], "", b"", b"default", is_private=False)
+            log.add(ask.node, [b"PING"], [], now_ms[0], Sender("", b"", b"default", is_private=False))
             noted.append(now_ms[0])
     assert noted[:400] == sorted(list(range(100)) * ENTRIES_A_TURN) and 45 < sum(each >= 4_000 for each in noted) < 55
 

@@ -10,6 +10,7 @@ from ringwise.server.connection.clients import Client
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call, CommandTable
 from ringwise.server.monitoring.redaction import without_secrets
+from ringwise.server.monitoring.slow_log import shortened
 from ringwise.wire.replies import OK
 from ringwise.wire.resp import Request
 
@@ -57,12 +58,5 @@ def _is_shown(table: CommandTable, request: Request) -> bool:
 
 
 def _quoted(words: Request) -> str:
-    shown = [_shortened(word) for word in words[:WORDS_MAX]]
-    if len(words) > WORDS_MAX:
-        shown.append(b"... (%d more arguments)" % (len(words) - WORDS_MAX))
+    shown = shortened(words, WORDS_MAX, WORD_BYTES_MAX)
     return " ".join(f'"{word.decode("latin-1").translate(_ESCAPES)}"' for word in shown)
-
-
-def _shortened(word: bytes) -> bytes:
-    more = len(word) - WORD_BYTES_MAX
-    return word if more <= 0 else b"%b... (%d more bytes)" % (word[:WORD_BYTES_MAX], more)

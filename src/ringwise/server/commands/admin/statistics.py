@@ -8,9 +8,11 @@ from typing import Annotated, TypeAlias
 
 from ringwise.server.access.denial_log import AUTH
 from ringwise.server.access.rights import BUCKET, CHANNEL, COMMAND, KEY
+from ringwise.server.connection.clients import Client
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.parser import integer
 from ringwise.server.execute.planned import planned
+from ringwise.server.monitoring.slow_log import Entry
 from ringwise.wire.refusals import REASONS, field_of
 from ringwise.wire.replies import OK, ReplyMap, Value
 
@@ -78,17 +80,20 @@ def reset(call: Call) -> None:
 _Count: TypeAlias = Annotated[int, integer("ERR count should be greater than or equal to -1", -1)]
 
 
+def _slow_commands(client: Client) -> list[Entry]:
+    return client.clients.slow_log.shown(client.login.is_admin, client.login.visible_user)
+
+
 @planned
 def slowlog_get(call: Call, _name: bytes, count: _Count = _SHOWN) -> Value:
-    entries = islice(
-        call.client.clients.slow_log.shown(call.client.login.is_admin, call.client.login.visible_user),
-        count if count >= 0 else None,
-    )
-    return [[each.id, each.time_s, each.duration_us, [*each.arguments], each.address, each.name] for each in entries]
+    return [
+        [each.id, each.time_s, each.duration_us, [*each.arguments], each.sender.address, each.sender.name]
+        for each in islice(_slow_commands(call.client), count if count >= 0 else None)
+    ]
 
 
 def slowlog_len(call: Call) -> None:
-    call.answer(len(call.client.clients.slow_log.shown(call.client.login.is_admin, call.client.login.visible_user)))
+    call.answer(len(_slow_commands(call.client)))
 
 
 def slowlog_reset(call: Call) -> None:
