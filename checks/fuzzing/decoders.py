@@ -101,6 +101,7 @@ from ringwise.server.commands.keys.serialized import decode_payload
 from ringwise.server.commands.table import TABLE, forwarded_commands
 from ringwise.server.execute.group_step import GroupStep, Task
 from ringwise.server.http import conditions, login, parse, values
+from ringwise.server.http.bodies import GetBatch, PutBatch
 from ringwise.server.http.message import JSON, Refusal, Request
 from ringwise.server.scripting.lua.values import Values
 from ringwise.storage import identity
@@ -1062,7 +1063,7 @@ def http_put() -> Decoder:
 @covers("server/http/values.py")
 def http_batch() -> Decoder:
     samples = [b'{"items": [{"key": "a", "value": 1}]}', b'{"keys": ["a", "b"]}']
-    return Decoder(samples, lambda data: (values.put_batch if b"items" in data else values.get_batch)(data), (Refusal,))
+    return Decoder(samples, lambda data: values.decoded(data, PutBatch if b"items" in data else GetBatch), (Refusal,))
 
 
 @covers("server/http/parse.py")

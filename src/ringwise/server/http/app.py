@@ -33,7 +33,7 @@ from ringwise.server.http.openapi import document
 from ringwise.server.http.operations import Operations
 from ringwise.server.http.page import HEADERS as PAGE_HEADERS
 from ringwise.server.http.page import PAGE
-from ringwise.server.http.parse import check_parameters, flag_of, percent_decoded, query_of
+from ringwise.server.http.parse import check_parameters, flag_of, percent_decoded, query_of, without_parameters
 from ringwise.server.http.routes import ABOUT_KEYS, BUCKETS, KEY, KEYS, ROUTES, Route
 from ringwise.server.http.values import FORM
 
@@ -191,7 +191,7 @@ def _body_limit(request: Request, config: NodeConfig) -> int | None:
         return ENVELOPE_BYTES_MAX if is_chunked or length not in (None, "0") else None
     if request.method not in ("PUT", "POST"):
         return None
-    name = request.header("Content-Type").partition(";")[0].strip().lower()
+    name = without_parameters(request.header("Content-Type"))
     if request.header("Content-Encoding").strip().lower() not in ("", "identity"):
         raise Refusal(415, "unsupported_encoding", "bodies are stored as they are; send it without Content-Encoding")
     if request.method == "POST":

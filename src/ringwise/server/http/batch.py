@@ -15,12 +15,12 @@ from ringwise.core.data.merging.outline import whole_size_of
 from ringwise.core.data.merging.versions import Write
 from ringwise.core.errors import Failure
 from ringwise.server.execute.long_replies import REPLY_BYTES_MAX
-from ringwise.server.http.bodies import BATCH_ITEMS_MAX, Conflict, Found, Item, KeyBase64, Written
+from ringwise.server.http.bodies import BATCH_ITEMS_MAX, Conflict, Found, GetBatch, Item, KeyBase64, PutBatch, Written
 from ringwise.server.http.keys import as_json, visible, written
 from ringwise.server.http.message import Answer, Refusal, Request, json_answer, refusal_of
 from ringwise.server.http.operations import Operations, Outcome, record_of
 from ringwise.server.http.parse import level_of
-from ringwise.server.http.values import batch_key, get_batch, json_write, key_json, put_batch
+from ringwise.server.http.values import batch_key, decoded, json_write, key_json
 
 BODY_BYTES_MAX = 4 * 1024 * 1024  # parsed in one piece, in some ten milliseconds
 # The answer is encoded in one piece, too. A key that does not fit gets an error that says to read it again.
@@ -30,7 +30,7 @@ ANSWER_BYTES_MAX = 8 * 1024 * 1024
 async def batch_get(operations: Operations, request: Request) -> Answer:
     config = operations.node.config
     level = level_of(request, operations.node)
-    named = get_batch(request.body)
+    named = decoded(request.body, GetBatch).keys
     _check_count(len(named), "keys")
     keys = [_key_of(each, config) for each in named]
     outcomes = await operations.get_many(keys, level)
@@ -72,7 +72,7 @@ def _key_of(named: str | KeyBase64, config: NodeConfig) -> bytes:
 async def batch_put(operations: Operations, request: Request) -> Answer:
     """Writes the items of a batch. If one item is invalid, the whole batch is refused before anything is written."""
     level = level_of(request, operations.node)
-    items = put_batch(request.body)
+    items = decoded(request.body, PutBatch).items
     _check_count(len(items), "items")
     writes = [_write(operations, index, item) for index, item in enumerate(items)]
     outcomes = await operations.write_many(writes, level)

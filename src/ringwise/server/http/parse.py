@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Sequence
+from urllib.parse import unquote_to_bytes
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import Level
@@ -20,7 +21,6 @@ FLAGS_HEADER = "X-Ringwise-Flags"
 LEVELS = "eventual, one, quorum, all or strong"
 
 _BROKEN = re.compile(rb"%(?![0-9A-Fa-f]{2})")
-_ENCODED = re.compile(rb"%([0-9A-Fa-f]{2})")
 _COUNT = re.compile(r"[1-9][0-9]?")
 _NATURAL = re.compile(r"[0-9]{1,20}")
 _SECONDS = re.compile(r"[0-9]{1,11}(\.[0-9]{1,30})?([eE][+-]?[0-9]{1,2})?")
@@ -34,7 +34,7 @@ def percent_decoded(text: str) -> bytes:
         raise Refusal(
             400, "bad_percent_encoding", "a % must be followed by two hexadecimal digits; write % itself as %25"
         )
-    return _ENCODED.sub(lambda match: bytes((int(match[1], 16),)), raw)
+    return unquote_to_bytes(raw)
 
 
 def query_of(text: str) -> dict[str, bytes]:
@@ -164,11 +164,15 @@ def check_parameters(request: Request, known: Sequence[str]) -> None:
             )
 
 
+def without_parameters(media_type: str) -> str:
+    return media_type.partition(";")[0].strip().lower()
+
+
 def accepts(header: str, media_type: str) -> bool:
     """Returns whether an Accept header allows a media type. An empty header allows all types."""
     if not header.strip():
         return True
-    own_type = media_type.partition(";")[0].strip().lower()
+    own_type = without_parameters(media_type)
     family = own_type.partition("/")[0] + "/*"
     best = (-1, 0.0)
     for each in header.lower().split(","):

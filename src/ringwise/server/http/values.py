@@ -26,12 +26,8 @@ from ringwise.core.operations.strings import DELETE
 from ringwise.server.execute.arguments import FLAGS_MAX
 from ringwise.server.http.bodies import (
     Delete,
-    GetBatch,
-    Item,
-    KeyBase64,
     KeyName,
     Put,
-    PutBatch,
     Value,
     Version,
 )
@@ -47,6 +43,7 @@ from ringwise.server.http.parse import (
     natural_of,
     text_of,
     ttl_of,
+    without_parameters,
 )
 
 FORM = "application/x-www-form-urlencoded"  # the default of `curl -d`
@@ -55,15 +52,7 @@ _SPACES_MAX = 256  # bytes before the brace of a JSON object
 _TEXT = re.compile(r"text/[^;]+(; *charset=\"?utf-8\"?)?", re.IGNORECASE)
 
 
-def put_batch(body: bytes) -> list[Item]:
-    return _decoded(body, PutBatch).items
-
-
-def get_batch(body: bytes) -> list[str | KeyBase64]:
-    return _decoded(body, GetBatch).keys
-
-
-def _decoded[T](body: bytes, kind: type[T]) -> T:
+def decoded[T](body: bytes, kind: type[T]) -> T:
     try:
         # Editors add a byte-order mark, and PowerShell writes UTF-16. Also, msgspec does not check the parts that it skips.
         return msgspec.json.decode(body.decode(json.detect_encoding(body)), type=kind)
@@ -87,7 +76,7 @@ def _decoded[T](body: bytes, kind: type[T]) -> T:
 def write_of(request: Request, key: bytes, config: NodeConfig, wall_ms: int) -> Write:
     """Returns the write that a PUT asks for, or raises Refusal."""
     kind = request.header("Content-Type").strip()
-    name = kind.partition(";")[0].strip().lower()
+    name = without_parameters(kind)
     raw = flag_of(request, "raw")
     flags, ttl = _parameters(request)
     if raw or name not in (JSON, FORM):
@@ -99,7 +88,7 @@ def write_of(request: Request, key: bytes, config: NodeConfig, wall_ms: int) -> 
             raise Refusal(415, "ambiguous_body", message)
         write = _checked(request.body, kind, flags, ttl, config, wall_ms)
         return _with_context(write, context_of(context_header(request), key), flag_of(request, "if_current"))
-    put = _decoded(request.body, Put)
+    put = decoded(request.body, Put)
     for field, given in (("flags", flags), ("ttl", ttl)):
         if field in request.query:
             if getattr(put, field) not in (UNSET, given):
@@ -111,7 +100,7 @@ def write_of(request: Request, key: bytes, config: NodeConfig, wall_ms: int) -> 
 
 def deletion_of(request: Request, key: bytes) -> Write:
     """Returns the write that a DELETE asks for, or raises Refusal."""
-    body = Delete() if request.body in (b"", b"null") else _decoded(request.body, Delete)
+    body = Delete() if request.body in (b"", b"null") else decoded(request.body, Delete)
     return _with_context(DELETE, _context(body, context_header(request), key), body.if_current)
 
 
@@ -120,7 +109,7 @@ def _is_put(body: bytes) -> bool:
     if b"{" not in body[:_SPACES_MAX]:
         return False
     try:
-        fields = _decoded(body, dict[str, Raw]).keys()
+        fields = decoded(body, dict[str, Raw]).keys()
     except Refusal:
         return False
     return fields <= {*Put.__struct_fields__} and not fields.isdisjoint(("value", "value_base64"))
@@ -196,7 +185,7 @@ def batch_key(key: str | UnsetType, key_base64: str | UnsetType, config: NodeCon
 
 
 def is_json(content_type: str) -> bool:
-    name = content_type.partition(";")[0].strip().lower()
+    name = without_parameters(content_type)
     return name == JSON or name.endswith("+json")
 
 
