@@ -136,5 +136,5 @@ class JointVotes:
             self._store_row(vote, b"")
 
     def _store_row(self, vote: JointVote, row: bytes) -> None:
-        self._journal.store_vote(self._slot, row_key_of(JOINT + vote.proposal.ballot), vote.row, row)
+        self._journal.store(self._slot, row_key_of(JOINT + vote.proposal.ballot), vote.row, row)
         vote.row = row[CHECKSUM]

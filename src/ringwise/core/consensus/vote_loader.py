@@ -117,4 +117,4 @@ class VoteLoader:
 
     def _store_row(self, lane: bytes, base: bytes, row: bytes) -> None:
         if not self._store.failed:
-            self._journal.store_vote(self._slot, row_key_of(lane), base, row)
+            self._journal.store(self._slot, row_key_of(lane), base, row)

@@ -559,7 +559,7 @@ class VoteTable:
         self._end_step(group)
         self._floor = max(self._floor, group.promised)
         if group.row:
-            self._journal.store_vote(self._slot, group.row_key, group.row, b"")
+            self._journal.store(self._slot, group.row_key, group.row, b"")
 
     # -- rows
 
@@ -572,7 +572,7 @@ class VoteTable:
                 StoredStep(group.slot, group.scope, group.epoch, epoch, group.accepted, group.changes, is_open)
             )
             row_key = group.row_key = group.row_key or row_key_of(lane)
-            self._journal.store_vote(self._slot, row_key, group.row, row)
+            self._journal.store(self._slot, row_key, group.row, row)
             group.row = row[records.CHECKSUM]
             group.is_row_old = False
             group.is_row_open = group.may_change = is_open

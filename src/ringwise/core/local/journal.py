@@ -29,7 +29,6 @@ class Journal:
         self.turn = turn
         turn.on(turn_end.LOG, self.commit)
         self.entries: list[bytes | list[Row]] = []  # chunks, encoded or not
-        self._votes: list[Row] = []  # the last of these with votes
         self.first: list[Row] = []  # one chunk, which the log has as a whole or not at all
         # A batch of writes is encoded once, for the log and for its frames. So it stages its rows, and logs them when it closes.
         self.stage_value = store.put  # `note_stored` follows for the whole batch
@@ -76,18 +75,6 @@ class Journal:
             last.append(row)
         else:
             entries.append(chunk or [row])
-
-    def store_vote(self, slot: int, row_key: bytes, base: bytes, row: bytes) -> None:
-        """A faster `store` for the row of a vote (step_rows.py), which is never a large collection, and which nobody awaits."""
-        # hot path
-        self._store.put(slot, row_key, base, row)
-        votes = self._votes
-        entries = self.entries
-        if not entries or entries[-1] is not votes or len(votes) >= CHUNK_ROWS_MAX or len(row) > ROW_BYTES_MAX:
-            votes = self._votes = []
-            entries.append(votes)
-            self.turn.asked |= turn_end.LOG
-        votes.append((slot, row_key, base, row))
 
     def _as_logged(self, slot: int, row_key: bytes, base: bytes, record: bytes) -> bytes:
         """Returns the bytes to log for a large record: its differences from `base` if they are known, and otherwise all of it.
@@ -140,7 +127,6 @@ class Journal:
             chunks.insert(0, encode_rows(self.first))
             self.first.clear()
         self.entries.clear()
-        self._votes.clear()
         if self.on_commit is not None:
             self.on_commit(chunks)
         try:
