@@ -1,7 +1,5 @@
 """Runs code that may pause, outside a node."""
 
-from greenlet import greenlet
-
 from ringwise.core.fibers import Fibers
 from ringwise.core.slices import Slices
 
@@ -12,8 +10,3 @@ def in_slices(work, *arguments):
     slices.in_worker = lambda job, then, **_: then(job())
     Fibers().start(lambda: results.append(slices.run(work, *arguments)))
     return results.pop()
-
-
-def outside_fibers(work, *arguments):
-    """As a callback runs, whoever calls this."""
-    return greenlet(work).switch(*arguments)

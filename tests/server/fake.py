@@ -10,7 +10,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from msgspec import structs
-from tests.fibers import in_slices, outside_fibers
+from tests.fibers import in_slices
 
 from ringwise.core.budget import Budget
 from ringwise.core.cluster.applicants import Applicants
@@ -324,8 +324,7 @@ class FakeNode:
             wall_ms = self.now.wall_ms
             working_copy = WorkingCopy(before, wall_ms, wall_ms, self._dots, self._clock, self.bucket)
             try:
-                is_brief = step.is_brief and type(before) is bytes  # so a real node gives it no fiber
-                reply = (outside_fibers if is_brief else in_slices)(_run_on_one_key, step, working_copy)
+                reply = in_slices(_run_on_one_key, step, working_copy)
             except Failure as refusal:
                 sink.failed(index, refusal)
                 return

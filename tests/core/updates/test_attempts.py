@@ -41,10 +41,6 @@ class Waits(Step):
         return super().run(working_copy)
 
 
-class BriefWaits(Waits):
-    is_brief = True
-
-
 class UsesItsGroup(WideStep):
     def run_in(self, working_copies):
         working_copies.working_copy(b"{k}a")
@@ -96,9 +92,9 @@ def test_a_step_that_has_waited_runs_again_after_a_set(scene):
     assert results(scene, heard) == [b"11"]
 
 
-def test_even_a_brief_step_may_wait_on_a_record_with_pages(scene):
+def test_a_step_may_wait_on_a_record_with_pages(scene):
     play(scene, "a> SADD k " + " ".join(f"{number:060}" for number in range(100)))
-    step = BriefWaits("set_add", (1 << 25, b"new"))
+    step = Waits("set_add", (1 << 25, b"new"))
     heard = start(scene, "a", step)
     assert play(scene, "b> SCARD k") == ["b< 100"] and not heard.outcomes
     step.page.set()

@@ -1,4 +1,4 @@
-"""The fast path of the agreement (R12), for steps on one key while nothing is in doubt. It takes two round trips, and no fiber.
+"""The fast path of the agreement (R12), for steps on one key while nothing is in doubt. It takes two round trips.
 
     the grant brings a promise and a checksum ─▶ the steps run ─▶ this node accepts the change ─▶ so does the other owner,
         which stores it at once ─▶ this node stores it, and sends it to the third one ─▶ settled, with the release
@@ -24,7 +24,7 @@ from ringwise.core.consensus.chosen import Change, Writer
 from ringwise.core.consensus.key_queue import AGAIN, DONE, End, Ending, KeyQueue, Undecided
 from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consensus.rounds import Round
-from ringwise.core.consensus.short_cut import ShortCut, needs_fiber
+from ringwise.core.consensus.short_cut import ShortCut
 from ringwise.core.consensus.step_records import CHANGE_BYTES_MAX, small_row
 from ringwise.core.consistency import EVERYWHERE, MAJORITY, without_fallbacks
 from ringwise.core.data.collections.page_faults import PageUnreadable
@@ -121,14 +121,11 @@ class FastPath:
         proposal = _Proposal(
             queue, prepare, then, writer, Change(writer, queue.slot, prepare.row_key, queue.bucket, level)
         )
-        if needs_fiber(queue, record):
-            self._shared.fibers.start(self._run_and_accept, proposal, record, True)
-        else:
-            self._run_and_accept(proposal, record, False)
+        self._shared.fibers.start(self._run_and_accept, proposal, record)
 
     # -- run
 
-    def _run_and_accept(self, proposal: _Proposal, record: bytes, is_on_fiber: bool) -> None:
+    def _run_and_accept(self, proposal: _Proposal, record: bytes) -> None:
         """Runs the steps, and accepts their change at this node. If they have had to wait, need other keys or have made a
         large change, a proposer takes over instead.
         """
@@ -137,19 +134,16 @@ class FastPath:
         prepare = proposal.prepare
         change = proposal.change
         working_copy = self._keys.working_copy_of(change, record, False, queue.lease)
-        fiber = current() if is_on_fiber else None
+        fiber = current()
         if prepare.receipt and self._is_first_run(queue, prepare.receipt):
             working_copy.receipt = WorkingCopy(
                 b"", working_copy.now_ms, working_copy.now_ms, self._dots, self._clock, queue.bucket
             )
         try:
-            if fiber is None:
-                after, row = self._run_steps(proposal, working_copy, None)
-            else:
-                after, row = self._long_steps.run(queue.slot, self._run_steps, proposal, working_copy, fiber)
+            after, row = self._long_steps.run(queue.slot, self._run_steps, proposal, working_copy, fiber)
         except PageUnreadable:  # The proposer meets it again, and has the record repaired.
             after = row = None
-        has_waited = fiber is not None and (fiber.waits or fiber.is_long)
+        has_waited = fiber.waits or fiber.is_long
         if after is None or has_waited or (row is None and after is not record):
             self._short_cut.give_way(
                 queue, prepare.key, record, None if after is None else working_copy, False, proposal.then
@@ -177,7 +171,7 @@ class FastPath:
         return step.receipt_key == key_of(receipt) and self._store.find(queue.slot, receipt) == b""
 
     def _run_steps(
-        self, proposal: _Proposal, working_copy: WorkingCopy, fiber: Fiber | None
+        self, proposal: _Proposal, working_copy: WorkingCopy, fiber: Fiber
     ) -> tuple[bytes | None, Row | None]:
         """Runs the steps on the working copy. Returns the resulting record, and the row that carries the change to other
         owners.

@@ -18,17 +18,6 @@ from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
 from ringwise.core.operations.working_copy import WorkingCopy
 
 
-def needs_fiber(queue: KeyQueue, record: bytes) -> bool:
-    """Returns whether the queue's running operations may have to wait, and so need a fiber. Quick operations on a small
-    record run without one, because starting a fiber would add a twelfth to the cost of an INCR.
-    """
-    # hot path
-    for each in queue.running:
-        if not each.step.is_brief:
-            return True
-    return type(record) is not bytes
-
-
 class ShortCut:
     """Runs *steps* (updates, MULTIs or scripts) directly on one key. If that is not enough, it hands them to a *proposer*
     (proposer.py), which can use several keys and runs the full Paxos protocol.
@@ -38,7 +27,7 @@ class ShortCut:
         self._conditions = shared.conditions
         self._proposers = proposers
 
-    def run_steps(self, queue: KeyQueue, working_copy: WorkingCopy, fiber: Fiber | None) -> bytes | None:
+    def run_steps(self, queue: KeyQueue, working_copy: WorkingCopy, fiber: Fiber) -> bytes | None:
         """Runs the queue's running steps on one working copy, and stores each step's outcome or failure in the step.
 
         Returns the resulting record, or None if the steps need a proposer, for example because they use a second key.
@@ -61,7 +50,7 @@ class ShortCut:
                 each.outcome = beyond.failure  # A proposer could not reach that key either.
             except Interrupted:
                 return None
-            if fiber is not None and fiber.is_long:
+            if fiber.is_long:
                 queue.keep(queue.running.index(each) + 1)
                 break
         after = working_copy.whole()

@@ -61,10 +61,6 @@ class StepWithReceipt(WideStep, kw_only=True):
 
     decides: ClassVar[bool] = True
 
-    @property
-    def is_brief(self) -> bool:  # type: ignore[override]
-        return self.step.is_brief
-
     @staticmethod
     def of(key: bytes, step: Step, receipt_key: bytes, prefix: bytes, is_repeated: bool) -> StepWithReceipt:
         return StepWithReceipt(

@@ -21,7 +21,7 @@ from ringwise.core.consensus.key_queue import AGAIN, DONE, Ending, KeyQueue
 from ringwise.core.consensus.leased_key import SECOND_READ, LeasedKey
 from ringwise.core.consensus.leased_keys import LeasedKeys
 from ringwise.core.consensus.proposer import Proposers
-from ringwise.core.consensus.short_cut import ShortCut, needs_fiber
+from ringwise.core.consensus.short_cut import ShortCut
 from ringwise.core.consensus.write_barrier import WriteBarrier, is_strict
 from ringwise.core.consistency import Level
 from ringwise.core.data.collections.page_faults import PageUnreadable
@@ -243,10 +243,7 @@ class Attempt(Struct, LeasedKey, eq=False):
         if batch is None:
             return
         working_copy = keys.working_copy_of(self, record, found != b"", lease)
-        if needs_fiber(self._queue, record):
-            means.shared.fibers.start(self._run_and_write, local, working_copy, batch, True)
-        else:
-            self._run_and_write(local, working_copy, batch, False)
+        means.shared.fibers.start(self._run_and_write, local, working_copy, batch)
 
     def _ordinary_record(self, found: bytes) -> bytes | None:
         """Returns this node's record of the key, or None if the steps cannot run on it now. `found` is the record that other
@@ -263,18 +260,15 @@ class Attempt(Struct, LeasedKey, eq=False):
             return None
         return local
 
-    def _run_and_write(self, local: bytes, working_copy: WorkingCopy, batch: WriteBatch, is_on_fiber: bool) -> None:
+    def _run_and_write(self, local: bytes, working_copy: WorkingCopy, batch: WriteBatch) -> None:
         # hot path
         means = self._means
         queue = self._queue
         record = self.record
-        fiber = current() if is_on_fiber else None
+        fiber = current()
         try:
-            if fiber is None:
-                after = means.short_cut.run_steps(queue, working_copy, None)
-            else:
-                after = means.shared.long_steps.run(self.slot, means.short_cut.run_steps, queue, working_copy, fiber)
-            if after is None or (fiber is not None and (fiber.waits or fiber.is_long)):
+            after = means.shared.long_steps.run(self.slot, means.short_cut.run_steps, queue, working_copy, fiber)
+            if after is None or fiber.waits or fiber.is_long:
                 is_plain = record is local and not self.differs and self.all_answered is None
                 kept = working_copy if after is not None and is_plain else None
                 means.short_cut.give_way(queue, self.key, record, kept, is_plain, self._end)

@@ -42,7 +42,7 @@ class Function:
     # not merge. Then it is agreed (R12), and else it is fenced (R11).
     decides_if: When = never  # A conditional change always decides.
     needs_level: Callable[[View, bytes, Level], Level] | None = None  # raises the level for its key, or refuses it
-    brief_arguments_max: int = 2_000  # with more, it may have to pause even on a small record (`Step.is_brief`)
+    brief_arguments_max: int = 2_000  # with more, it may take long even on a small record (`Step.is_brief`)
 
     def __post_init__(self) -> None:
         parser = Parser(self.body, self.prepare)
