@@ -1,5 +1,7 @@
 """An owner answers the prepares and accepts of the leaseholders of a group (R12). The leaseholder's part is in agreement.py.
 
+Each answer is a *vote*, which vote_table.py remembers.
+
 Invariant: a vote is told when the log has it, and in sync mode `batch` when the disk has it (S3). So it is in every mode but
 `off` for a linearizable step (R7).
 """
@@ -47,11 +49,7 @@ def _only_reads(question: PrepareStep | AcceptStep) -> bool:
 
 
 def _unlogged(vote: StepVote, only_reads: bool) -> StepVote:
-    """Returns the Paxos vote to send in place of `vote` when this node's commit log has failed.
-
-    `only_reads` says that `vote` answers a prepare for an operation that writes nothing. The result is then `vote` with
-    `is_logged` cleared. Otherwise the result is a refusal.
-    """
+    """Returns the vote to send in place of `vote` when the commit log has failed: a refusal, unless the step only reads."""
     return structs.replace(vote, is_logged=False) if only_reads else StepVote(vote.id, refusals.NOT_WRITING)
 
 
@@ -61,16 +59,7 @@ class _AfterLog(Struct):
 
 
 class StepAcceptor(VoteTable):
-    """The Paxos acceptor of this node for operations on keys. It answers each prepare and accept with a *vote*.
-
-    A *group* is a set of keys with the same hash tag. The *leaseholder* is the node that holds the group's lease, and acts as
-    the Paxos proposer. It may be this node. A *step* is one update, MULTI or script on a group. A step is *open* from its
-    prepare until it is *settled*, which means that a majority has stored its changes as ordinary records. Changes that are
-    accepted but not yet settled are *pending*.
-
-    A *plain SET* is a write that bypasses Paxos. A step *hides* a plain SET if it overwrites the SET without having seen it.
-    A *turn* is one pass of the event loop.
-    """
+    """This node's Paxos acceptor for the steps on keys. The leaseholder that it answers may be this node."""
 
     def __init__(self, shared: SharedState, granter: Granter, replica: Replica) -> None:
         super().__init__(shared, granter)
@@ -99,10 +88,8 @@ class StepAcceptor(VoteTable):
         self.after_log(logged, any(each.is_synced for each in message.questions))
 
     def _vote_for(self, link: Link, message: PrepareStep | AcceptStep) -> StepVote:
-        """Returns this node's vote on a prepare or accept that another node has sent.
-
-        An accept may say that this node's vote completes the majority. If this node accepts it, it then also stores the
-        changes as ordinary records at once, unless they may hide a plain SET.
+        """Returns the vote on another node's question. If that vote completes the majority for some changes, this node also
+        stores them as ordinary records, unless they may hide a plain SET.
         """
         self._shared.requests += 1
         if isinstance(message, PrepareStep):
@@ -122,10 +109,8 @@ class StepAcceptor(VoteTable):
         return vote
 
     def receive_several(self, link: Link, message: AcceptSteps) -> None:
-        """Handles a message with the accepts of several single-key steps, and sends back one vote for all of them.
-
-        If this node accepts the steps, it also stores their changes as ordinary records. But if the changes may hide a plain
-        SET, they stay pending, and the vote reports that SET.
+        """Answers the accepts of several single-key steps with one vote, and stores their changes as ordinary records. If the
+        changes may hide a plain SET, they stay pending, and the vote reports that SET.
         """
         # hot path
         if self._early is not None:
@@ -160,9 +145,8 @@ class StepAcceptor(VoteTable):
             self.tell(StepVote(message.id), lambda told: self._peers.post(link, encode(told)))
 
     def _with_passed_sets(self, vote: StepVote, chunk: Chunk) -> StepVote:
-        """Returns `vote` with a list of the plain SETs that the changes in `chunk`, a batch of changed records, may hide.
-
-        The leaseholder has to learn of these SETs before any replica stores the changes (R11).
+        """Adds to `vote` the plain SETs that the changes may hide. The leaseholder has to learn of these SETs before any owner
+        stores the changes (R11).
         """
         rows = zip(chunk.slots, chunk.row_keys, chunk.bases, strict=True)
         passed = []
@@ -174,11 +158,7 @@ class StepAcceptor(VoteTable):
         return structs.replace(vote, passed=tuple(passed))
 
     def _vote_on_all(self, leaseholder: NodeId, message: AcceptSteps, chunk: Chunk) -> StepVote:
-        """Returns one vote on the accepts of all steps in `message`. The vote is a refusal if any of the steps must be
-        refused.
-
-        `chunk` has the decoded changes of the steps. The call does not change this acceptor's state.
-        """
+        """Returns one vote for all steps in `message`, which is a refusal if any of them must be refused. It changes no state."""
         if self._store.failed or self._store.is_full:
             return StepVote(message.id, refusals.NOT_WRITING)
         # All are of one incarnation, so the slot that has moved last stands for the others.
@@ -195,11 +175,8 @@ class StepAcceptor(VoteTable):
         return StepVote(message.id)
 
     def _would_hide(self, slot: int, row_keys: Iterable[bytes]) -> bool:
-        """Returns whether a linearizable step on the keys `row_keys` could hide a plain SET that this node has received
-        (V10).
-
-        The danger is a SET that the leaseholder has not seen, and that may still reach a majority of the replicas. It also
-        returns True if a key's record is not in memory, because the record cannot be checked then.
+        """Returns whether a linearizable step on these keys could hide a plain SET that the leaseholder has not seen, and that
+        may still reach a majority (V10). A record that is not in memory cannot be checked, so it counts as such a SET.
         """
         return any((record := self._store.find(slot, row_key)) is None or is_set_aside(record) for row_key in row_keys)
 
@@ -207,9 +184,8 @@ class StepAcceptor(VoteTable):
         self._peers.post(link, encode(Wanted(name)))
 
     def vote(self, leaseholder: NodeId, message: PrepareStep | AcceptStep) -> StepVote:
-        """Promises the ballot of a prepare, or accepts the changes of an accept. Returns the vote, which may be a refusal.
-
-        The vote must not be counted before the commit log has it. So pass the vote to `tell`, which waits for the log.
+        """Promises the ballot of a prepare, or accepts the changes of an accept, and returns the vote, which may be a refusal.
+        Pass the vote to `tell`, because it must not be counted before the commit log has it.
         """
         # hot path
         topology = self._topology
@@ -263,11 +239,8 @@ class StepAcceptor(VoteTable):
         return StepVote(message.id, 0, group.accepted, group.changes, self._differing(message), has_doubt, crossing)
 
     def refusal(self, leaseholder: NodeId, epoch: int, name: bytes, slot: int) -> int:
-        """Returns an error code if a prepare or accept must be refused because the topology has changed, and otherwise 0.
-
-        `epoch` is the version of the leaseholder's topology, and `name` identifies the group. BEHIND means that this node's
-        topology is older than `epoch`. STALE means that the slot's owners have changed since `epoch`, the group's keys were
-        flushed or dropped, or the leaseholder is no longer a member.
+        """Returns BEHIND if this node's topology is older than the leaseholder's `epoch`. Returns STALE if the slot has moved
+        since, the bucket was flushed or dropped, or the leaseholder is no longer a member. Otherwise returns 0.
         """
         topology = self._topology
         if epoch > topology.epoch:
@@ -276,12 +249,7 @@ class StepAcceptor(VoteTable):
         return refusals.STALE if is_void or topology.changed[slot] > epoch else 0
 
     def _check_read_only(self, message: PrepareStep) -> StepVote:
-        """Returns the vote on a prepare that has no ballot, and only checks whether the leaseholder's copy of some keys is
-        current.
-
-        The vote lists the keys whose records differ on this node, and says whether a step on the group is open. It promises
-        nothing.
-        """
+        """Returns the vote on a read-only check, which tells the keys that differ here, and whether a step is open."""
         accepted = NO_BALLOT
         if (group := self.votes_on(message.name, message.scope)) is not None:
             self._settle(group, message.settled)
@@ -289,12 +257,7 @@ class StepAcceptor(VoteTable):
         return StepVote(message.id, 0, accepted, b"", self._differing(message), message.name in self._open)
 
     def _differing(self, message: PrepareStep) -> list[int]:
-        """Returns the indexes into `message.row_keys` of the keys for which this node may have another record than the
-        leaseholder.
-
-        It compares the checksums in the message with those of this node's records. A record that is not in memory counts as
-        different.
-        """
+        """Returns the ordinals of the keys whose records here differ from the leaseholder's, or are not in memory."""
         # hot path
         if not message.checksums:
             return []
@@ -305,13 +268,10 @@ class StepAcceptor(VoteTable):
         return [at for at, pair in enumerate(zip(own, message.checksums, strict=False)) if pair[0] != pair[1]]
 
     def _crossing(self, other: GroupVotes) -> bytes:
-        """Returns the ballot of an open step in `other` that must finish before a new step on the group begins, or NO_BALLOT.
+        """Returns the ballot of an open step in the group's `other` lane that must end before a new step begins, or NO_BALLOT.
 
-        A group has two separate Paxos states. One is for steps that need a majority in one data centre, and one for steps
-        that need a majority of all replicas. `other` is the state that the new step does not use.
-
-        An open step that only reads does no harm, and is normally ignored. It is not ignored if no new steps use `other` any
-        more, because nobody else would finish it.
+        An open step that only reads does no harm. It counts only if new steps no longer use that lane, because nobody else would
+        finish it.
         """
         matters = other.may_change or self.scope_at(other.slot, other.scope) != other.scope
         return other.near if matters and other.near > other.settled else NO_BALLOT
@@ -319,27 +279,20 @@ class StepAcceptor(VoteTable):
     def tell(
         self, vote: StepVote, then: Callable[[StepVote], None], only_reads: bool = False, is_synced: bool = False
     ) -> None:
-        """Calls `then` with the vote once the commit log has the vote. With `is_synced`, it also waits for an fsync of the
-        log.
-
-        If the log has failed, `then` gets a refusal instead. `only_reads` says that the vote answers the prepare of a step
-        that writes nothing. Such a vote survives a failed log, but is marked as not logged.
+        """Calls `then` with the vote once the commit log has it, as `after_log` does. If the log has failed, `then` gets a
+        refusal instead, unless the vote is for a step that `only_reads`.
         """
         self.after_log(lambda: then(_unlogged(vote, only_reads) if self._store.failed else vote), is_synced)
 
     def after_log(self, then: Callable[[], None], is_synced: bool = False) -> None:
-        """Calls `then` once the commit log has all entries of this turn, and this turn's writes have been acknowledged.
-
-        It also waits for an fsync of the log if `is_synced` is set, or if the node's sync mode demands that (S3).
+        """Calls `then` once the commit log has all entries of this turn, and this turn's writes have been acknowledged. It also
+        waits for the disk if `is_synced` is set, or if the sync mode demands that (S3).
         """
         self.waiting.append(_AfterLog(partial(self._shared.synced_log.after, then) if is_synced else then))
         self._turn.asked |= turn_end.VOTES
 
     def note_logged(self) -> None:
-        """Runs the callbacks that `after_log` has queued, now that the turn has ended and the commit log has its entries.
-
-        A callback that still needs an fsync of the log stays queued for a later turn.
-        """
+        """Runs the callbacks of `after_log` at the end of a turn. Those that still wait for the disk stay for a later turn."""
         store = self._store
         waiting = self.waiting
         if store.failed or store.awaited <= store.synced:

@@ -50,16 +50,9 @@ class Promise(NamedTuple):
 
 
 class Agreement:
-    """One Paxos ballot, which this node proposes for the running steps of a queue. A *step* is an update, a MULTI or a
-    script.
-
-    `scope` says whose majority counts: that of the owners in this data centre, or that of all owners.
+    """One Paxos ballot, which this node proposes for the running steps of a queue. `scope` says whose majority counts.
 
     `check`, `prepare` and `accept` wait on a fiber. They raise LeaseLost if the steps can begin again, or another Failure.
-
-    A step is *open* at an owner from its prepare until it is *settled*, which means that a majority has stored its changes as
-    ordinary records. Changes that are accepted but not yet settled are *pending*. A *read-only check* is a prepare without a
-    ballot, in which the owners only compare checksums.
     """
 
     def __init__(self, shared: SharedState, rounds: Rounds, queue: KeyQueue, scope: int) -> None:
@@ -90,10 +83,8 @@ class Agreement:
     # -- promise
 
     def check(self, row_keys: list[bytes], checksums: list[bytes]) -> Promise:
-        """Checks, without a ballot, that a majority has these checksums for the keys and no open step. Returns an empty
-        promise if so, and raises LeaseLost otherwise.
-
-        This read-only check replaces the first `prepare`. No prepare or accept can follow it.
+        """Runs a read-only check in place of the first `prepare`. Returns an empty promise if a majority has these checksums and
+        no open step, and raises LeaseLost otherwise. No prepare or accept can follow.
         """
         assert self.phase is NEW, "a read-only check has no ballot"
         self.phase = CHECKING
@@ -113,11 +104,8 @@ class Agreement:
     def prepare(
         self, row_keys: list[bytes], checksums: list[bytes], only_reads: bool, promised_by: NodeId = b""
     ) -> Promise:
-        """Asks a majority to promise the ballot, and to compare their records of these keys with `checksums`. Returns the
-        keys that still have to be read, and any pending changes.
-
-        The call may be repeated with other keys. `promised_by` is an owner that has already sent its promise when it granted
-        the lease. Pending changes are returned only if a second prepare finds them again.
+        """Asks a majority to promise the ballot, and to compare their records of these keys with `checksums`. The call may be
+        repeated with other keys. `promised_by` is an owner whose promise came with its grant.
         """
         assert self.phase in (NEW, PREPARING, PROMISED), "after an accept, a ballot reads nothing"
         if self._wait_for_old_votes():
@@ -150,9 +138,7 @@ class Agreement:
         return Promise(newest.changes, unread, crossing > self._other_settled)
 
     def _wait_for_old_votes(self) -> bool:
-        """Waits until this node has loaded the promises and accepts that it logged before its restart. Returns whether it has
-        had to wait.
-        """
+        """Waits until this node has loaded the votes from before its start, and returns whether it has had to wait."""
         if self._acceptor.is_loaded:
             return False
         wait(self._acceptor.when_loaded)
@@ -161,11 +147,10 @@ class Agreement:
     def _ask_for_promises(
         self, row_keys: list[bytes], checksums: list[bytes], only_reads: bool, promised_by: NodeId
     ) -> tuple[Round, PrepareStep]:
-        """Sends the prepare to the owners, adds this node's own vote, and waits for a majority. Returns the round of votes
-        and the message that was sent. Raises a Failure if no majority agrees.
+        """Sends the prepare, adds this node's own vote, and waits for a majority. Raises a Failure if none agrees.
 
-        A read-only check may run before any owner has granted a lease. Such a check asks only a fixed set of owners, and
-        raises LeaseLost if they do not agree. The steps then request a lease, because that request can turn to other owners.
+        A read-only check without grants asks only fixed voters, and raises LeaseLost if they do not agree. The steps then request
+        a lease, because that request can turn to other owners.
         """
         acceptor = self._acceptor
         lease = self._lease
@@ -188,8 +173,8 @@ class Agreement:
         return round_, question
 
     def _newest_vote(self, round_: Round) -> StepVote:
-        """Returns the vote with the greatest accepted ballot, this node's own included. Among equal ballots, a vote without
-        pending changes wins. Sets `has_doubt` if an owner reports an earlier step that is still open.
+        """Returns the vote with the greatest accepted ballot, this node's own included. Among equal ballots, one without pending
+        changes wins. Sets `has_doubt` if an owner reports an earlier step that is still open.
         """
         if (own := self._acceptor.votes_on(self._queue.row_key, self.scope)) is None:
             raise LeaseLost
@@ -201,11 +186,10 @@ class Agreement:
         return newest
 
     def _is_read(self, round_: Round, question: PrepareStep, newest: bytes) -> bool:
-        """Returns whether a key whose checksums were equal in this round needs no further read. That needs enough owners for
-        the consistency level of the steps, and a slot that is not moving.
+        """Returns whether a key whose checksums were equal in this round needs no further read.
 
-        `newest`, the greatest ballot that a voter has accepted, must also have been settled when this node asked. Otherwise
-        an owner may have compared its records just before it stored the changes of that ballot.
+        `newest`, the greatest ballot that a voter has accepted, must have been settled when this node asked. Otherwise an owner
+        may have compared its records just before it stored the changes of that ballot.
         """
         replicas = round_.replicas
         is_enough = replicas.votes(round_.agreed, reading=True) >= replicas.needed(self._lease.level.r)
@@ -214,10 +198,8 @@ class Agreement:
     # -- accept
 
     def accept(self, changes: bytes, may_be_stored: bool = False) -> NodeId:
-        """Asks a majority to accept the changes, and waits until they are chosen. Returns another owner that has already
-        stored them as ordinary records, or b"".
-
-        `may_be_stored` says that the other owners have the records from which the changes were made.
+        """Asks a majority to accept the changes, and waits until they are chosen. Returns another owner that has already stored
+        them, or b"". `may_be_stored` says that the other owners have the records from which the changes were made.
         """
         assert self.phase is PROMISED, "only a majority of promises allows an accept"
         self.phase = ACCEPTING
@@ -230,9 +212,7 @@ class Agreement:
         return round_.stored_at if round_.stored_at in self._comparers else b""
 
     def _ask_to_accept(self, changes: bytes, may_be_stored: bool) -> Round:
-        """Runs one round of accepts: logs this node's own vote, and then asks the other owners. Returns the round when it has
-        ended, whether it is won or not.
-        """
+        """Logs this node's own vote, asks the other owners, and returns the round when it has ended, whether won or not."""
         lease = self._lease
         shared = self._shared
         ended = Future()
@@ -258,9 +238,7 @@ class Agreement:
         return round_
 
     def _accept_here(self, round_: Round, question: AcceptStep) -> StepVote:
-        """Accepts the changes at this node, and returns its vote. If this node refuses, it closes the round before any other
-        owner is asked, and raises a Failure.
-        """
+        """Returns this node's vote on the accept. If that is a refusal, it closes the round and raises a Failure instead."""
         self._writers = round_.replicas.writers
         own = self._acceptor.vote(self._me, question)
         if not own.refused:
@@ -281,12 +259,10 @@ class Agreement:
         return all(replicas.is_majority((self._me, owner)) for owner in others)
 
     def _may_ask_new_owners(self) -> bool:
-        """Returns whether an accept may be repeated at the slot's present owners, after a change of owners has interrupted it
-        (T4).
+        """Returns whether an accept that a move has interrupted may be repeated at the slot's present owners (T4).
 
-        It may if this node is still an owner, or if no new owner was added. The reason is that a new owner learns only the
-        ballots that the earlier owners still remembered (recovery.py). So only an earlier owner can refuse a ballot that lies
-        below a forgotten one.
+        It may if this node is still an owner, or if no owner was added. A new owner learns only the ballots that the earlier
+        owners still remembered (recovery.py), so it cannot refuse a ballot that lies below a forgotten one.
         """
         topology = self._shared.topology
         writers = topology.sets[topology.owner_set[self._queue.slot]].writers
@@ -295,8 +271,8 @@ class Agreement:
     # -- settle
 
     def end(self, is_stored: bool) -> None:
-        """Ends the agreement. If its ballot has left nothing open, it settles the ballot and tells the owners in this data
-        centre. `is_stored` says that a majority has stored the accepted changes as ordinary records.
+        """Ends the agreement. If its ballot has left nothing open, it settles the ballot, and tells the owners in this data
+        centre. `is_stored` says that a majority has stored the accepted changes.
         """
         phase = self.phase
         self.phase = ENDED
@@ -322,8 +298,8 @@ class Agreement:
         return round_, (round_.id, epoch, lease.slot, self.scope, lease.row_key, self._ballot, lease.keeps)
 
     def _failure_of(self, round_: Round) -> Failure:
-        """Returns the failure to raise after a round that was lost. It is an unknown outcome if an owner may have accepted
-        the changes, LeaseLost if another try may help, and otherwise QuorumNotReached.
+        """Returns the failure for a lost round: an unknown outcome if an owner may have accepted the changes, LeaseLost if
+        another try may help, and otherwise QuorumNotReached.
         """
         if self._is_sent:
             return _unknown(round_)

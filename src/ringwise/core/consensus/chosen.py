@@ -36,22 +36,14 @@ KeyChange: TypeAlias = tuple[LeasedKey, bytes, bytes]
 
 
 def _merged(local: bytes, present: bytes, after: bytes) -> bytes:
-    """Returns the record to store after an update has turned this node's record `local` into `after`. If this node's record
-    has meanwhile changed to `present`, the result merges `present` and `after`.
-
-    Raises Busy if `present` cannot be merged with `after`. It may also raise PageUnreadable.
-    """
+    """Returns `to_store` of these records. Raises Busy if `present` cannot be merged with `after`, or PageUnreadable."""
     if present is not local and refuses(present, after):
         raise Busy(NOT_STORED)
     return to_store(local, present, after)
 
 
 class ChosenChanges:
-    """Writes the results of steps as ordinary records, to this node and to the other owners.
-
-    A step is an update, a MULTI or a script. Its changes are *chosen* once a majority of the owners has accepted them by
-    Paxos.
-    """
+    """Writes the results of steps as ordinary records, to this node and to the other owners."""
 
     def __init__(
         self,
@@ -79,16 +71,12 @@ class ChosenChanges:
         is_chosen: bool = True,
         are_own: bool = False,
     ) -> bool:
-        """Begins to write the changes of some keys of one group, all in one message. Each change begins with a `LeasedKey`,
-        which is told the outcome of that key's write.
+        """Begins to write the changes of some keys of one group in one message. Each `LeasedKey` gets the outcome of its write.
+        Returns False if no write has begun. Then either one key has got the failure, or `again` will be called.
 
-        Returns False if no write has begun. Then either one `LeasedKey` has been told the failure, or `again` will be called
-        for another try.
-
-        `stored_at` is an owner that has the changes already, or b"". If the changes would hide a plain SET that has arrived
-        since `since_ms`, that SET is written again (R11). Unless `is_chosen` is set, the write may still be refused for lack
-        of room. `are_own` says that the changes were made from this node's records alone. Keys whose records are still the
-        same then skip the checks that data from other nodes needs.
+        `stored_at` is an owner that has the changes already, or b"". If they would hide a plain SET that has arrived since
+        `since_ms`, that SET is written again (R11). Unless `is_chosen` is set, the write may be refused for lack of room.
+        `are_own` says that the changes were made from this node's records alone, which spares the checks for foreign data.
         """
         # hot path
         merged = []
@@ -135,8 +123,8 @@ class ChosenChanges:
     def _batch_for(
         self, changes: Sequence[KeyChange], stored_at: NodeId, again: Callable[[], None], is_chosen: bool
     ) -> WriteBatch | None:
-        """Returns the batch of outgoing writes to which the changes may be added, or None if they are refused or have to
-        wait. If reads of the same keys are still queued, those reads are sent first (B1).
+        """Returns the batch that takes the changes, or None if they are refused or have to wait. Queued reads of the same keys
+        are sent first (B1).
         """
         key = changes[0][0]
         if open_reads := self._reads.open_keys:
@@ -153,9 +141,7 @@ class ChosenChanges:
 
 
 class Writer:
-    """Writes changes that Paxos has chosen to the owners of their keys, one by one, and reports when all writes have
-    succeeded or failed.
-    """
+    """Writes chosen changes one by one, and reports when all writes have succeeded or failed."""
 
     __slots__ = ("_awaited", "_since_ms", "_then", "chosen")
 

@@ -46,9 +46,7 @@ FRAME_STEPS_MAX = 250
 
 
 class _Proposal(Struct, Sink, eq=False):
-    """The change that the running steps of a queue have made. It also serves as the sink of the check whether the change
-    could be written now, and so gets the failure if it could not.
-    """
+    """The change that the running steps of a queue have made. As a sink, it gets the failure if the write is not admitted."""
 
     queue: KeyQueue
     prepare: Prepare
@@ -72,11 +70,7 @@ type _Proposals = defaultdict[tuple[NodeId, int, int, int, bool], list[_Proposal
 
 
 class FastPath:
-    """Runs *steps* (updates, MULTIs or scripts) on one key, and has the owners accept their change by Paxos.
-
-    It needs no round of prepares, because one other owner has sent its promise when it granted the key's lease. Anything
-    unusual is handed to a *proposer* (proposer.py), which runs the full protocol.
-    """
+    """Runs steps on one key, and has the owners accept their change under the ballot that was promised with the grant."""
 
     def __init__(self, shared: SharedState, keys: LeasedKeys, short_cut: ShortCut) -> None:
         self._shared = shared
@@ -94,12 +88,7 @@ class FastPath:
         self._log_offset = -1  # That append begins here.
 
     def promised_record(self, queue: KeyQueue, prepare: Prepare) -> bytes | None:
-        """Returns this node's record of the key that `prepare` names, if the queue's running steps can take the fast path.
-        Returns None otherwise.
-
-        The steps must use only that key, and the other owner's promise must still hold for the record. A large string, a key
-        that is not in memory or may have been evicted, and a backup's pause also rule the fast path out.
-        """
+        """Returns this node's record of the key in `prepare` if the running steps can take the fast path, or else None."""
         # hot path
         for each in queue.running:
             if each.key != prepare.key or each.step.is_several:
@@ -111,9 +100,7 @@ class FastPath:
         return record if not may_be_evicted and self._keys.is_promised(queue.lease, prepare, record) else None
 
     def run(self, queue: KeyQueue, prepare: Prepare, record: bytes, then: End) -> None:
-        """Runs the queue's steps on `record`, which `promised_record` has returned, and asks the owners to accept their
-        change. `then` is told how the attempt has ended.
-        """
+        """Runs the steps on `record`, the result of `promised_record`, proposes their change, and gives `then` the ending."""
         # hot path
         lease = queue.lease
         level = without_fallbacks(lease.level) if lease.level.sloppy else lease.level
@@ -126,8 +113,8 @@ class FastPath:
     # -- run
 
     def _run_and_accept(self, proposal: _Proposal, record: bytes) -> None:
-        """Runs the steps, and accepts their change at this node. If they have had to wait, need other keys or have made a
-        large change, a proposer takes over instead.
+        """Runs the steps, and accepts their change at this node. If they have had to wait, need other keys or have made a large
+        change, a proposer takes over instead.
         """
         # hot path
         queue = proposal.queue
@@ -158,11 +145,8 @@ class FastPath:
             self._accept_here(proposal)
 
     def _is_first_run(self, queue: KeyQueue, receipt: bytes) -> bool:
-        """Returns whether the queue runs only one step, which another node has forwarded, and which has certainly not run
-        before (R19).
-
-        A forwarded step stores its reply under the row key `receipt`. The other owner has already reported that it has no
-        such reply, so only this node's store is checked.
+        """Returns whether the queue runs only one step, which was forwarded, and has certainly not run before (R19). The other
+        owner has already told that it lacks the row `receipt`, so only this node's store is checked.
         """
         # hot path
         step = queue.running[0].step
@@ -173,11 +157,8 @@ class FastPath:
     def _run_steps(
         self, proposal: _Proposal, working_copy: WorkingCopy, fiber: Fiber
     ) -> tuple[bytes | None, Row | None]:
-        """Runs the steps on the working copy. Returns the resulting record, and the row that carries the change to other
-        owners.
-
-        The record is None if the steps need a proposer. The row is None if nothing has changed, or if the change is too
-        large.
+        """Runs the steps, and returns the resulting record and the row for the other owners. The record is None if the steps need
+        a proposer. The row is None if nothing has changed, or if the change is too large.
         """
         # hot path
         change = proposal.change
@@ -205,9 +186,7 @@ class FastPath:
     # -- accept
 
     def _accept_here(self, proposal: _Proposal) -> None:
-        """Accepts the proposed change at this node, and logs that vote. The other owner is asked later, once the log has been
-        written.
-        """
+        """Accepts the change at this node. The other owner is asked once the log has that vote."""
         # hot path
         queue = proposal.queue
         change = proposal.change
@@ -304,8 +283,8 @@ class FastPath:
             self._give_up(proposal)
 
     def _settle_unchanged(self, proposal: _Proposal) -> None:
-        """Closes the ballot of steps that have changed nothing, and reports their success. Their replies rely on a record that
-        may not be on the disk yet, so they first wait for the log as a vote does.
+        """Settles steps that have changed nothing. Their replies rely on a record that may not be on the disk yet, so they first
+        wait for the log as a vote does.
         """
         proposal.queue.lease.take_ballot()
         self._acceptor.after_log(partial(self._settle, proposal), proposal.change.level.synced)
@@ -320,9 +299,7 @@ class FastPath:
         proposal.then(Ending(None, proposal.written) if proposal.written else DONE)
 
     def _give_up(self, proposal: _Proposal, needed: int = 2, acknowledged: int = 1) -> None:
-        """Reports that the outcome of a proposal's steps is unknown. Their change may still take effect, and an `Inquiry`
-        later finds out whether it has.
-        """
+        """Reports that the outcome of the steps is unknown. An `Inquiry` then finds out whether their change takes effect."""
         change = proposal.change
         is_proposed = self._shared.proposals.pop(change.row_key, None) is not None
         self._dots.retire(change.after)  # V2: another leaseholder may still store these dots.
@@ -335,7 +312,7 @@ class FastPath:
 
 
 def _in_frames(proposals: list[_Proposal], bytes_max: int) -> Iterator[list[_Proposal]]:
-    """Splits the proposals into lists that each fit into one message of about `bytes_max` bytes, and yields these lists."""
+    """Yields the proposals in lists that each fit into one message of about `bytes_max` bytes."""
     start = size = 0
     for at, proposal in enumerate(proposals):
         own_size = len(proposal.change.row[3]) + (len(proposal.receipt.after) if proposal.receipt else 0)

@@ -33,9 +33,7 @@ _TAKEN, _DROPPED, _UNTOLD = b"+", b"-", b"?"
 
 
 class _Question(Step, kw_only=True):
-    """A step that looks for a dot in a key's record, to tell whether a change has taken effect. If it is forwarded, the other
-    node runs it as a plain read, whose outcome tells nothing.
-    """
+    """A step that looks for a change's dot in the key's record. At another node it is a plain read, and tells nothing."""
 
     key: bytes
     row_key: bytes
@@ -60,12 +58,7 @@ class _VerdictSink(Then):
 
 
 class Inquiry:
-    """Finds out whether a write with an unknown outcome has taken effect, and then answers the steps that have made the
-    write.
-
-    A *step* is an update, a MULTI or a script. It is *forwarded* if another node has sent it here. Later steps on the same
-    key do not wait for the inquiry. A *dot* is the id of a version: its writer and a counter.
-    """
+    """A job that finds out whether a write has taken effect, and answers its steps. Later steps on the key do not wait for it."""
 
     def __init__(
         self,
@@ -97,15 +90,12 @@ class Inquiry:
         self._dot = self._dot_of(ending.undecided) if ending.undecided else None
 
     def _dot_of(self, change: Undecided) -> Dot | None:
-        """Returns the greatest dot that this node has issued for the change, by which a later record shows whether the change
-        has taken effect. Returns None if no dot can show that.
-        """
+        """Returns the greatest dot that this node has issued for the change, or None if no dot can show that it took effect."""
         before, after = (seen_dots(each).last_counters(self._dots.prefix) for each in (change.before, change.after))
         issued = [dot for dot in after.items() if dot[1] > before.get(dot[0], 0)]
         return max(issued) if issued and change.is_traceable else None
 
     def begin(self) -> None:
-        """Starts a background job that finds out what became of the steps, and then answers each or runs it again."""
         self._shared.jobs.start(self._run)
 
     def _run(self, job: Job) -> None:
@@ -119,9 +109,7 @@ class Inquiry:
             self._give_up()
 
     def _find_out(self, job: Job) -> bytes:
-        """Returns _TAKEN if the change has taken effect, _DROPPED if it never will, or _UNTOLD if that cannot be found out.
-        It tries again while a majority is worth waiting for.
-        """
+        """Returns _TAKEN if the change has taken effect, _DROPPED if it never will, or _UNTOLD if that cannot be found out."""
         level = self._level
         change = self._undecided
         # A level that needs more than a majority may not be reached by the leaseholder that finishes the steps.
@@ -143,9 +131,7 @@ class Inquiry:
         return replicas.is_majority([self._peers.me, *self._peers.up(replicas.writers)])
 
     def _ask(self, job: Job, question: _Question) -> bytes:
-        """Runs `question`, a step that looks for the write's dot in the key's record. Returns _TAKEN if the write has taken
-        effect, _DROPPED if it never will, or _UNTOLD if the record does not tell. Raises a Failure if `question` fails.
-        """
+        """Runs `question` as a step, and returns its verdict. Raises a Failure if the step fails."""
         level = without_fallbacks(self._level)
         verdict: bytes = job.wait(
             lambda then: self._run_step(question.key, question, level, _VerdictSink(then, then), 0, self._bucket)
@@ -153,17 +139,14 @@ class Inquiry:
         return verdict
 
     def _is_worth_waiting(self) -> bool:
-        """Returns whether to keep asking for the outcome. That is worthwhile if a client of this node waits for a step that
-        uses Paxos, and a majority may still answer in time. A forwarded step does not count, because its sender asks again by
-        itself (R19).
+        """Returns whether a client of this node waits for a deciding step, and a majority may still answer in time. A forwarded
+        step does not count, because its sender asks again by itself (R19).
         """
         own = next((each for each in self._steps if each.decides and not each.sink.is_forwarded()), None)
         return own is not None and may_learn_outcome(self._shared, self._slot, self._level, own.arrived_ms)
 
     def _run_again(self) -> None:
-        """Runs the steps again, after their write has turned out to have no effect. A step that was forwarded, or whose
-        deadline has passed, is refused instead.
-        """
+        """Runs the steps again, after their write has had no effect. A forwarded or late step is refused instead."""
         for each in self._steps:
             if each.sink.is_forwarded() or self._terms.is_late(self._slot, each):  # R1: its sender may have given up
                 each.sink.failed(each.index, Busy(OVERTAKEN))
@@ -171,11 +154,7 @@ class Inquiry:
                 self._run_step(each.key, each.step, each.asked, each.sink, each.index, self._bucket)
 
     def _give_up(self) -> None:
-        """Fails the steps, because the outcome of their write stays unknown. A step that had failed by itself keeps its own
-        error.
-
-        The caller of a blocking pop may choose to keep waiting instead. `_deliver` then answers that pop later (R14).
-        """
+        """Fails the steps, whose outcome stays unknown. A blocking pop may keep waiting instead, until `_deliver` runs (R14)."""
         for each in self._steps:
             outcome = each.outcome
             if not (
@@ -184,12 +163,10 @@ class Inquiry:
                 each.refuse(self._failure)
 
     def _deliver(self, waiting: Waiting) -> None:
-        """Sends the postponed reply of a step, if this node's record shows that the step's write has taken effect. Otherwise
-        it fails the step.
+        """Sends the postponed reply of a step if this node's record shows that its write has taken effect, or else fails it.
 
-        If the write was proposed by Paxos, the record must have seen the write's dot. That is conclusive, because a later
-        step has completed or discarded the write by now (R12). After a write without Paxos, the record must still be exactly
-        the written one, because another update may have run at the same time (R11).
+        For a proposed write, the dot is conclusive, because a later step has finished or dropped the write by now (R12). After a
+        fenced write, the record must be exactly the written one, because another update may have run beside it (R11).
         """
         if self._undecided is not None:
             record = self._store.find(self._slot, self._undecided.row_key)

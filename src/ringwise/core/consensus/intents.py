@@ -47,9 +47,7 @@ class Intent(NamedTuple):
 
 
 def intent_in(changes: bytes) -> Intent | None:
-    """Returns the `Intent` in the first row of these encoded changes, which says where their transaction keeps its decision
-    to commit or abort. Returns None if the changes do not belong to a transaction across groups of keys.
-    """
+    """Returns the `Intent` in the first row of these encoded changes, or None if they are not those of a transaction."""
     chunk = decode_chunk(changes)
     if not chunk.records or chunk.records[0]:
         return None

@@ -1,6 +1,6 @@
 """A transaction asks for the same vote on many groups (R17), so an owner keeps that vote once, with one row in its log.
 
-The vote is copied on write: before any other step uses one of the groups, the acceptor gives that group its own copy.
+This *joint vote* is copied on write: before any other step uses one of the groups, the acceptor gives that group its own copy.
 
 The groups also get votes of their own when the lease of the transaction ends, and after a start. So recovery has to know only
 single groups. With more than three owners, the groups get their own votes at once.
@@ -57,9 +57,7 @@ class JointVote(Struct, eq=False):
 
 
 class JointVotes:
-    """Keeps an owner's joint votes in memory and in its log. A *joint vote* is one Paxos promise or accept that covers
-    several groups of keys of a transaction. The rules of voting are in vote_table.py.
-    """
+    """Keeps an owner's joint votes in memory and in its log. The rules of voting are in vote_table.py."""
 
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared

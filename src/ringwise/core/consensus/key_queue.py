@@ -38,7 +38,7 @@ _is_asked_linearizable = attrgetter("asked.linearizable")
 
 
 class Waiting(Struct, eq=False):
-    """A *step* (an update, a MULTI or a script), from its arrival to its outcome. `sink` is the object that gets the outcome."""
+    """A step, from its arrival to its outcome."""
 
     key: bytes
     step: Step
@@ -64,16 +64,12 @@ class Waiting(Struct, eq=False):
             self.sink.failed(self.index, outcome)
 
     def is_abandoned(self) -> bool:
-        """Returns whether the step must not run any more, because it could write, and its client may have given up on it
-        (R22).
-        """
+        """Returns whether the step must not run, because it could write and its client may have given up on it (R22)."""
         # hot path
         return self.sink.is_abandoned(self.index) and not self.step.only_reads
 
     def refuse(self, failure: Failure) -> None:
-        """Reports `failure` to the sink. If the step has already failed with an error of its own, that error is reported
-        instead.
-        """
+        """Reports `failure` to the sink, or the step's own error if it has one."""
         self.sink.failed(self.index, self.outcome if isinstance(self.outcome, Failure) else failure)
 
 
@@ -105,11 +101,7 @@ End: TypeAlias = Callable[[Ending], None]
 
 
 class KeyQueue(Struct, eq=False):
-    """The *steps* (updates, MULTIs or scripts) that this node has to run on one key or group of keys.
-
-    The steps in `running` are executed and written together, in one *attempt* under the key's lease. Those in `waiting` come
-    later. `needs` says what even read-only steps must get from the owners: NOTHING, the GRANT of a lease, or a Paxos PROMISE.
-    """
+    """The steps that this node has to run on one key or group."""
 
     key: bytes  # For a group, this is its name.
     slot: int
@@ -132,9 +124,7 @@ class KeyQueue(Struct, eq=False):
         self.waiting.append(waiting)
 
     def start(self, level: Level) -> None:
-        """Moves steps from the front of `waiting` to `running`. It stops at the first step whose consistency level is not
-        `level`, or when the attempt has reached its limit of arguments or bytes.
-        """
+        """Moves the first steps from `waiting` to `running`, as far as they have this level and fit into one attempt."""
         # hot path
         waiting = self.waiting
         if level.synced:
@@ -184,29 +174,22 @@ class KeyQueue(Struct, eq=False):
         self.is_wide = True
 
     def require(self, needs: int) -> None:
-        """Raises the queue's `needs` to at least the given value, for the next attempt."""
         self.needs = max(self.needs, needs)
 
     def require_again(self, needs: int) -> None:
-        """Raises the queue's `needs` to at least the given value, for the repetition of a failed attempt. If no running step
-        is left to repeat, it resets `needs` to NOTHING instead.
-        """
+        """Raises `needs` for the repetition of a failed attempt, or resets it if no running step is left to repeat."""
         self.needs = max(self.needs, needs) if self.running else NOTHING
 
     def note_fallback(self) -> None:
-        """Tells the callers of the running steps that a fallback node has counted towards the quorum.
-
-        If a script is among the steps, it also sets `is_wide`. That makes a `Proposer` run the steps, because only a
-        `Proposer` can tell a script about the fallback node.
+        """Tells the sinks of the running steps that a fallback node has counted towards the quorum. A script also widens the
+        queue, because only a proposer can tell it about the fallback node.
         """
         self.is_wide |= self.may_widen()
         for each in self.running:
             each.sink.fallback_counted(each.index)
 
     def note_checksum(self, checksum: bytes, now_ms: float) -> float:
-        """Notes the present checksum of the key's record. Returns the time of the last call that found a changed checksum, or
-        minus infinity if none has.
-        """
+        """Notes the key's present checksum. Returns the time of the last call that found it changed, or minus infinity."""
         last, changed_ms = self.progress or (checksum, -inf)
         if checksum != last:
             changed_ms = now_ms
@@ -219,16 +202,12 @@ class KeyQueue(Struct, eq=False):
     # -- what the running steps need
 
     def must_agree(self) -> bool:
-        """Returns whether the running steps need Paxos. They do if their consistency level uses a majority, and the write of
-        at least one step must not merge with a concurrent write. A key with only one owner never needs Paxos.
-        """
+        """Returns whether the running steps need Paxos: one of them decides, and their level has a majority of several owners."""
         lease = self.lease
         return lease.is_exact and len(lease.owners) != 1 and True in map(_decides, self.running)
 
     def makes_linearizable(self) -> bool:
-        """Returns whether any running step was asked for at `linearizable`, and so makes the keys that it changes
-        linearizable.
-        """
+        """Returns whether a running step was asked for at `linearizable`, and so makes the keys that it changes linearizable."""
         return True in map(_is_asked_linearizable, self.running)
 
     def may_widen(self) -> bool:
@@ -236,8 +215,6 @@ class KeyQueue(Struct, eq=False):
         return any(isinstance(each.step, WideStep) for each in self.running)
 
     def names(self) -> Names:
-        """Returns the names of the members that the running steps use, if the key is a collection such as a set or a hash.
-        Returns None if the steps may use all members.
-        """
+        """Returns the names of the members of a collection that the running steps use, or None if they may use all."""
         of_each = [each.step.names() for each in self.running]
         return None if None in of_each else {name for names in of_each for name in names or ()}

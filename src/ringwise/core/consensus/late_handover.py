@@ -36,11 +36,7 @@ class _ContextReader(Then):
 
 
 class LateHandover:
-    """Merges the late writes that this node keeps into their keys, in background jobs.
-
-    A *late write* is an ordinary write that arrived after its key had become linearizable. Its `state` is the record that it
-    has written. A *handover* is the job that merges one late write.
-    """
+    """Merges the late writes that this node keeps into their keys, by one job for each write."""
 
     def __init__(self, shared: SharedState, linearizable: LinearizableKeys) -> None:
         self._shared = shared
@@ -59,9 +55,7 @@ class LateHandover:
         shared.timers.add(self._begin_some, self._late.added)
 
     def _begin_some(self) -> float:
-        """Starts handovers, up to the limits on their number and their bytes. Returns the time at which to call this method
-        again.
-        """
+        """Starts handovers, up to the limits on their number and their bytes. Returns when to run next."""
         late = self._late
         if not late.keys or self._shared.keeps_records:
             return inf
@@ -78,9 +72,7 @@ class LateHandover:
         return SOON if late.queue else self._retry_ms
 
     def _hand_over(self, key: bytes, job: Job) -> None:
-        """Merges the late write that is stored under `key` into its linearizable key, and then deletes it. After a failure,
-        the write is kept for another try.
-        """
+        """Merges the late write that is stored under `key`, and deletes it. After a failure, it is kept for another try."""
         state = self._load(job, key)
         is_done = state is not None and self._deliver(job, written_row(key), state)
         if is_done and not (self._store.failed or self._shared.keeps_records):
@@ -106,9 +98,7 @@ class LateHandover:
         return state
 
     def _deliver(self, job: Job, row_key: bytes, state: bytes) -> bool:
-        """Makes sure that a linearizable key has seen the `state` of a late write. Returns True if the late write may be
-        deleted, and False if it needs another try.
-        """
+        """Makes sure that the key has seen the `state` of a late write, and returns whether that write may be deleted."""
         if not state:
             return True
         if row_key[:BUCKET_BYTES] in self._store.held:  # S13: an undo needs it.
@@ -125,9 +115,7 @@ class LateHandover:
             self._bytes -= size
 
     def _key_lacks(self, job: Job, bucket: Bucket, row_key: bytes, state: bytes) -> bool:
-        """Reads the key at `linearizable`, and returns whether the `state` of a late write still has to be merged into that
-        key. Raises a Failure if the read fails.
-        """
+        """Reads the key at `linearizable`, and returns whether `state` still has to be merged into it. May raise a Failure."""
         if is_delta(state) and not is_memory_row(row_key):  # No step has seen it.
             return True
         read = self._linearizable.read
@@ -139,9 +127,7 @@ class LateHandover:
         return not (has_seen_all(agreed, state) or is_evicted)
 
     def _merge(self, job: Job, row_key: bytes, state: bytes) -> bool:
-        """Merges the state of a late write into its key, by an update that the owners accept by Paxos. Returns True
-        afterwards, or False if the bucket was flushed. Raises a Failure if the update fails.
-        """
+        """Merges `state` into its key by an agreed step. Returns False if the bucket was flushed. May raise a Failure."""
         if (bucket := self._bucket_of(row_key)) is None:
             return False
         step = Step(MERGE_LATE, (bucket.prefix, records.encoded(state)))
@@ -149,8 +135,6 @@ class LateHandover:
         return True
 
     def _bucket_of(self, row_key: bytes) -> Bucket | None:
-        """Returns the bucket to which `row_key` belongs, or None if that bucket has been flushed since the row was written
-        (T5).
-        """
+        """Returns the bucket of `row_key`, or None if it has been flushed since the row was written (T5)."""
         is_live = row_key[:BUCKET_BYTES] in self._live
         return self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big")) if is_live else None

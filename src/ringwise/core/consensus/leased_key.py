@@ -11,9 +11,7 @@ SECOND_READ = 1  # This is the index of the read that asks all owners (S7).
 
 
 class LeasedKey(Sink):
-    """A key that *steps* (updates, MULTIs or scripts) use under a lease. The object also receives the results of the key's
-    read and write. Each subclass declares the fields that it needs.
-    """
+    """A key that steps use under a lease, and the sink of its read and its write. Subclasses declare the fields they need."""
 
     __slots__ = ()
 
@@ -29,9 +27,7 @@ class LeasedKey(Sink):
     floor: int  # This is the least stamp of their writes. With 0, they have that of the clock.
 
     def names(self) -> Names:
-        """Returns the names of the members that the steps use, if the key is a collection. Returns None if the steps may use
-        all members.
-        """
+        """Returns the names of the members of a collection that the steps use, or None if they may use all."""
         return None
 
     def need(self) -> int:
@@ -44,11 +40,8 @@ class LeasedKey(Sink):
         self.all_answered = asks_all  # type: ignore[misc]
 
     def note_evicted_write(self) -> None:
-        """Notes that the key's record may be outdated, because one owner has evicted a write that another owner has missed
-        (S7).
-
-        This also cancels the further read at all owners that looks for evicted keys, because no owner has that write any
-        more.
+        """Notes that the record may be outdated, because one owner has evicted a write that another has missed (S7). No owner has
+        that write any more, so this also cancels the second read.
         """
         self.is_remnant = True  # type: ignore[misc]
         self.all_answered = bool(self.all_answered)  # type: ignore[misc]

@@ -61,15 +61,7 @@ class _HintQuestion(Request):
 
 
 class LeasedKeys:
-    """Reads the keys whose lease this node holds, and makes the working copies on which *steps* (updates, MULTIs or scripts)
-    run.
-
-    It serves the steps that the owners agree on by Paxos, and those that rely on the lease alone. It also holds the protocols
-    that steps use, such as leases, fences and rounds.
-
-    A *stamp* is a timestamp of the hybrid clock, and orders the writes of a key. A *plain SET* takes no lease. A step is
-    *open* from its Paxos prepare until a majority has stored its changes.
-    """
+    """Reads the keys whose lease this node holds, and makes their working copies. It also holds the protocols that steps use."""
 
     delay_sets: Callable[[int, bytes], Callable[[], None]]  # It is in core/transactions/locking.py.
 
@@ -118,18 +110,14 @@ class LeasedKeys:
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns True unless running steps hold a record that they have read from other owners.
-
-        Tombstones are collected only while this is True. The steps may write such a record back much later, and without the
-        tombstone that would revive a deleted value (V8).
+        """Whether tombstones may be collected. They may not while running steps hold a record from other owners, because the
+        steps could write it back much later, and so revive a deleted value (V8).
         """
         return not self.holding
 
     def ask_owners(self, key: LeasedKey, again: bool = False) -> None:
-        """Starts a read of the key at R owners. The result is reported to the `key` object.
-
-        With `again`, it reads from all owners that are up in this data centre, because the first R may have evicted the key
-        (S7).
+        """Starts a read at R owners, with `key` as its sink. With `again`, it asks all owners that are up in this data centre,
+        because the first R may have evicted the key (S7).
         """
         level = key.level
         if again:
@@ -143,12 +131,10 @@ class LeasedKeys:
         self._reads.get(key.key, level, key, SECOND_READ * again, key.bucket, key.names, ordered=False, raw=True)
 
     def _ask_for_hints(self, key: LeasedKey) -> None:
-        """Asks the owners whether one of them has evicted a write of the key that another owner has missed. If so, that is
-        noted in `key` (S7).
+        """Asks whether an owner has evicted a write of the key that another has missed, and notes that in `key` (S7).
 
-        Nothing waits for the answers. They arrive in time, because the caller's read of the key follows on the same
-        connections. If this node lacks the key, it asks only until anti-entropy repair has compared this node with all those
-        owners.
+        Nothing waits for the answers. They arrive in time, because the caller's read follows on the same connections. If this
+        node lacks the key, it asks only until repair has compared it with all those owners.
         """
         peers = self._peers
         slot = key.slot
@@ -169,15 +155,11 @@ class LeasedKeys:
                 peers.ask(owner, question, frame)
 
     def is_stale(self, lease: Lease) -> bool:
-        """Returns whether the slot of the lease has changed its owners since the lease was requested, or the key's bucket has
-        been flushed.
-        """
+        """Returns whether the lease's slot has moved, or its bucket was flushed, since the lease was requested."""
         return self._topology.changed[lease.slot] > lease.epoch or lease.row_key[:BUCKET_BYTES] not in self._live
 
     def has_regained_majority(self, lease: Lease) -> bool:
-        """Returns whether a lease was taken without a majority, at a sloppy level, and a majority of the owners is up again.
-        That majority may have granted the key to another node.
-        """
+        """Returns whether a sloppy lease was taken without a majority, and a majority is back, which may grant it elsewhere."""
         if lease.owners or lease.is_exact:
             return False
         replicas = self._topology.in_scope(self._topology.owner_set[lease.slot], lease.level.read_scope)
@@ -185,11 +167,8 @@ class LeasedKeys:
         return replicas.needed(lease.level.r) >= replicas.needed(MAJORITY) and replicas.is_majority(up)
 
     def may_check(self, queue: KeyQueue) -> bool:
-        """Returns whether the queue's steps may skip the Paxos prepare, and only have the owners compare checksums (R12).
-
-        The owners that were chosen for the lease must be enough for a read at the steps' consistency level. A write at that
-        level must need no further owners. The slot must not be moving, and no earlier step may be open. The queue must
-        neither require a promise nor have asked for one.
+        """Returns whether a read-only check may replace the prepare of the queue's steps (R12). For that, the owners that were
+        chosen for the lease must be enough for both a read and a write at its level.
         """
         lease = queue.lease
         replicas = self._topology.in_scope(self._topology.owner_set[lease.slot], lease.level.read_scope)
@@ -199,12 +178,7 @@ class LeasedKeys:
         return queue.needs != PROMISE and lease.prepare is None and not self.acceptor.is_open(lease.row_key)
 
     def is_promised(self, lease: Lease, prepare: Prepare, record: bytes) -> bool:
-        """Returns whether a round of Paxos prepares can be skipped, because another owner has sent its promise when it
-        granted the lease (R12).
-
-        The promise must be recent, and that owner must have had exactly this `record`. No step may have been open on the
-        key's group since. The lease must still be valid, and this node must be able to log its own vote.
-        """
+        """Returns whether the promise that came with the grant still holds for `record`, so that no prepare is needed (R12)."""
         # hot path
         if record[CHECKSUM] != prepare.checksum or None in lease.told or lease.is_doubted or lease.has_lapsed:
             return False
@@ -219,16 +193,12 @@ class LeasedKeys:
         return self.acceptor.is_calm(lease.row_key, prepare.ballot, prepare.settled)
 
     def share_used(self, lease: Lease) -> float:
-        """Returns the age of the lease as a fraction of the request timeout. If a long-running step has occupied the lease's
-        slot meanwhile, the age counts from that step instead of from the request for the lease.
-        """
+        """Returns the lease's age as a share of the request timeout. A long step in its slot restarts that age."""
         return (self._now.now_ms - self._long_steps.since_ms(lease.slot, lease.began_ms)) / self._peers.timeout_ms
 
     def working_copy_of(self, key: LeasedKey, record: bytes, is_merged: bool, lease: Lease) -> WorkingCopy:
-        """Returns a working copy of `record`, on which the steps can run.
-
-        It also sets `key.record` to the record, and `key.floor` to the least stamp that the steps' writes will get.
-        `is_merged` says that the record includes versions from other owners.
+        """Returns a working copy of `record`, and sets `key.record` and `key.floor`. `is_merged` says that the record includes
+        versions from other owners.
         """
         # hot path
         wall_ms = self._now.wall_ms
@@ -248,10 +218,8 @@ class LeasedKeys:
         return WorkingCopy(record, wall_ms, wall_ms, self._dots, self._clock, key.bucket, evicted_stamp, stamp)
 
     def hide_evicted(self, working_copy: WorkingCopy, slot: int, row_key: bytes) -> None:
-        """Marks a working copy so that its write will include a tombstone that is older than the steps' changes.
-
-        The caller has found that a majority lacks the key, perhaps through eviction. The tombstone deletes an old value that
-        another owner may still have (S7).
+        """Has the write of a working copy include a tombstone that is older than the steps' changes. A majority lacks the key,
+        perhaps through eviction, and the tombstone deletes an old value that another owner may still have (S7).
         """
         upto = max(self._eviction.may_lack_upto(slot, row_key), working_copy.stamp)
         working_copy.evicted_stamp = max(1, min(upto, self._shared.eviction_marks.upto(row_key)))
@@ -275,9 +243,7 @@ class LeasedKeys:
             self._shared.note_vanished(row_key, state)
 
     def _stamp(self, lease: Lease, record: bytes) -> int:
-        """Returns the stamp for an update's writes.
-
-        The stamp lags behind the clock, so that plain SETs that are still under way count as later than the update. If an
+        """Returns the stamp for an update's writes. It lags behind the clock, so that plain SETs under way count as later. If an
         earlier leaseholder may have written after losing its lease, the stamp is raised above that write (R11).
         """
         # hot path
@@ -290,11 +256,8 @@ class LeasedKeys:
         return stamp
 
     def with_tombstone(self, working_copy: WorkingCopy) -> bytes:
-        """Returns the record of a working copy. If the key may have been evicted and the record has no plain value or
-        tombstone, it adds a tombstone (S7).
-
-        That tombstone deletes an old copy that another owner may still have, but nothing that was written later. So old
-        members and increments do not merge into a key that has begun anew.
+        """Returns the record of a working copy, with a tombstone if the key may have been evicted and has no plain value or
+        tombstone. So the old members and increments of another owner do not merge into a key that has begun anew (S7).
         """
         record = working_copy.whole()
         if working_copy.evicted_stamp is None or (record and versions.newest(record) is not None):
@@ -306,11 +269,8 @@ class LeasedKeys:
         return versions.merge(record, tombstone) if record else tombstone
 
     def evicted_upto(self, queue: KeyQueue) -> int:
-        """Returns the greatest stamp that an evicted write of the queue's keys may have had, or 0 if the bucket does not
-        evict (S7).
-
-        If an unfinished Paxos change is no newer than that stamp, and its key is absent, the change may already have been
-        stored, overwritten and evicted.
+        """Returns the greatest stamp that an evicted write of the queue's keys may have had, or 0 if the bucket does not evict. A
+        pending change that is no newer, and whose key is absent, may already have been stored and evicted (S7).
         """
         if not queue.bucket.evicts:
             return 0
@@ -319,23 +279,17 @@ class LeasedKeys:
         return min(max(old, self._eviction.may_lack_upto(queue.slot, prefix)), self._shared.eviction_marks.upto(prefix))
 
     def has_lost_last_write(self, lease: Lease) -> bool:
-        """Returns whether the leased key's last write may be lost, because one owner has evicted it and another has missed it
-        (S7). It judges by this node's record, and by what the owners have reported when they granted the lease.
-        """
+        """Returns whether the grants show that one owner has evicted the key's last write, and another has missed it (S7)."""
         own = self.granter.checksum(lease.row_key, self._store.find(lease.slot, lease.row_key))
         return EVICTED in (own, *lease.told)
 
     def without_remnant(self, record: bytes) -> bytes:
-        """Returns the record with a tombstone that deletes it. It is for a record that may be outdated, because other owners
-        may have evicted a later write (S7).
-        """
+        """Returns the record with a tombstone that deletes it, for when other owners may have evicted a later write (S7)."""
         self._dots.retire(record)  # V2: a plain SET may come before this tombstone is stored
         return self._dots.write(record, DELETE_KEY, versions.max_stamp(record) + 1)
 
     def admits(self, key: LeasedKey, again: Callable[[], None], sink: Sink) -> bool:
-        """Returns whether a write of the key could begin now. If not, either `sink` is told why the write is refused, or
-        `again` is called when it is time for another try.
-        """
+        """Returns whether a write of the key could begin now. If not, `sink` gets the refusal, or `again` is called later."""
         return self.writes.batch_for(key.slot, key.row_key, key.level, False, again, sink, 0, key.bucket) is not None
 
     def is_on_too_few(self, key: LeasedKey) -> bool:

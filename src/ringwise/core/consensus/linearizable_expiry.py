@@ -12,12 +12,10 @@ from ringwise.core.turn_clock import TurnClock
 
 
 def certain_ms(now: TurnClock, state: bytes) -> int:
-    """Returns the wall time against which to check whether the linearizable record `state` has expired. The clocks of all
-    nodes have reached that time.
+    """Returns a wall time that the clocks of all nodes have reached, by which to judge the expiry of the record `state`.
 
-    A node's clock may have been slow, and have been corrected since. The result allows for that former lag only if the expiry
-    was set before the correction, or if the record is a hash with expiring fields. `now.slowest_ms`, by contrast, always
-    allows for it.
+    A clock may have been slow, and been corrected since. Unlike `now.slowest_ms`, the result allows for that former lag only if
+    the expiry was set before the correction, or if the record is a hash with expiring fields.
     """
     if state and state[FORM_AT] == ROWS and (expiring := expiries.expiring_hash(state)) is not None:
         return max(now.slowest_ms, agreed_time(expiring.others))
@@ -28,7 +26,5 @@ def certain_ms(now: TurnClock, state: bytes) -> int:
 
 
 def is_due(state: bytes, at_ms: int) -> bool:
-    """Returns whether the value or a field of the linearizable record `state` has expired by `at_ms`, and still has to be
-    removed by an update. It may raise PageUnreadable.
-    """
+    """Returns whether a step has to remove something of `state` that has expired by `at_ms`. May raise PageUnreadable."""
     return not expiries.has_no_expiry(state) and (has_expired(state, at_ms) or needs_agreement(state, at_ms))

@@ -73,8 +73,8 @@ class LinearizableKeys:
         self.write_as(key, step_of(write, bucket.last_wins), level, sink, index, bucket)
 
     def write_again(self, key: bytes, version: Sibling, sink: Sink, index: int, bucket: Bucket | None) -> None:
-        """Repeats an ordinary write as an agreed step, because its key has turned out to be linearizable. Some owners have
-        already stored the write as `version`. The step does nothing if the key's history includes that version (V10).
+        """Repeats as a step an ordinary write whose key has turned out to be linearizable. Some owners have already stored the
+        write as `version`, so the step does nothing if the key has seen that version (V10).
         """
         write = Write(version.value, version.content_type, version.flags, version.expiry_ms)
         step = Step("put_unless_seen", (*write_arguments(write), version.actor, version.counter))
@@ -83,10 +83,8 @@ class LinearizableKeys:
     def write_as(
         self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket, is_stored: bool = False
     ) -> None:
-        """Runs `step` in the place of a plain write of a linearizable key. Later SETs and GETs of the key on this node wait
-        for it.
-
-        `is_stored` says that some nodes have the write already, so a failure is reported as an unknown outcome.
+        """Runs `step` in place of a plain write. Later SETs and GETs of the key on this node wait for it. `is_stored` says that
+        some nodes have the write already, so that a failure is reported as an unknown outcome.
         """
         row_key = bucket.row_key(key)
         written = self.writing[row_key] = _Written(sink, self._now, self, row_key, is_stored)
@@ -94,9 +92,7 @@ class LinearizableKeys:
         self.run(key, step, level if level.linearizable else SYNCED, written, index, bucket)
 
     def update(self, key: bytes, step: Step, sink: Sink, index: int, bucket: Bucket) -> None:
-        """Runs a step on a linearizable key for background work. Unlike `write_as`, it is not ordered with the SETs and GETs
-        of clients.
-        """
+        """Runs a step for background work. Unlike `write_as`, it is not ordered with the SETs and GETs of clients."""
         self.run(key, step, SYNCED, sink, index, bucket)
 
     def end_write(self, row_key: bytes, written: _Written) -> None:
@@ -114,9 +110,7 @@ class LinearizableKeys:
         *,
         ordered: bool = True,
     ) -> None:
-        """Reads a key at `linearizable`, and passes its latest state to the sink's `found`. If `ordered`, the read first
-        waits for this node's earlier write of the key.
-        """
+        """Passes the key's latest state to the sink's `found`. If `ordered`, it first waits for this node's write of the key."""
         bucket = bucket or self._buckets.home
         read = _Read(sink, self._now, self, key, bucket, about, self._now.now_ms)
         if self.writing and ordered and (written := self.writing.get(bucket.row_key(key))) is not None:
@@ -125,10 +119,8 @@ class LinearizableKeys:
             self.get(key, SYNCED, read, index, bucket, about, ordered)
 
     def tries_again(self, slot: int, level: Level, began_ms: float, read: Work) -> bool:
-        """Schedules a read that has timed out for another try, if there is time left and a majority is up. Returns whether it
-        has scheduled `read`.
-
-        Another try can succeed, because an owner may only have been busy fetching a large collection (V4).
+        """Schedules `read` again after a timeout, if there is time left and a majority is up, and returns whether it has. An
+        owner may only have been busy fetching a large collection (V4).
         """
         replicas = self._topology.in_scope(self._topology.owner_set[slot], level.read_scope)
         has_time = self._now.now_ms < self._long_steps.since_ms(slot, began_ms) + self._peers.timeout_ms
@@ -137,8 +129,8 @@ class LinearizableKeys:
         return is_worth
 
     def is_first_in_each(self, bucket: Bucket, record: bytes) -> bool:
-        """Returns whether a linearizable operation on this record needs a majority in each data centre. It does if the key is
-        still an ordinary one, and so may have writes that only one data centre knows (V10).
+        """Returns whether a linearizable operation on this record needs a majority in each data centre. It does while the key is
+        an ordinary one, which may have writes that only one data centre knows (V10).
         """
         return self._topology.spans_datacenters and bucket.level is not LINEARIZABLE and not is_linearizable(record)
 
@@ -173,9 +165,7 @@ class _Written(Shown):
 
 @dataclass(eq=False, slots=True)
 class _Read(Shown):
-    """The sink of a linearizable read. If something has expired, it runs one step to record that. What expires after that
-    step is still shown.
-    """
+    """The sink of a linearizable read. If something has expired, it runs one step to record that. What expires later is shown."""
 
     _keys: LinearizableKeys
     _key: bytes

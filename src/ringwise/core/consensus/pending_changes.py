@@ -27,14 +27,9 @@ class Unmerged(NamedTuple):
 
 
 def merge_pending(working_copies: WorkingCopies, changes: bytes, staged: StagedCopies, evicted_upto: int) -> Unmerged:
-    """Merges `changes` into the working copies of their keys. An earlier leaseholder has proposed these changes by Paxos, but
-    may not have stored them.
+    """Merges the pending `changes` into the working copies, and returns the keys that need further work. It may wait.
 
-    Returns the keys that need further work, such as a large collection that has to be fetched. The call may suspend its
-    fiber.
-
-    A change of an absent key is skipped if its timestamp is at most `evicted_upto`, because the change may have been stored
-    and then evicted (S7).
+    A change of an absent key is skipped if its stamp is at most `evicted_upto`, because it may have been evicted (S7).
     """
     chunk = decode_chunk(changes)
     unmerged = Unmerged({}, {}, set())
@@ -67,9 +62,7 @@ def _is_evictable(change: bytes, upto: int) -> bool:
 
 
 def _has_passed(change: bytes, record: bytes) -> bool:
-    """Returns whether `change`, which an earlier leaseholder has left unfinished, is concurrent with the value in `record`.
-    That is so if the change has not seen the value, and the record does not include the change yet.
-    """
+    """Returns whether the pending `change` has not seen the value in `record`, and the record does not include it yet."""
     if deltas.is_delta(change) and shadowing.is_hidden(record, record):  # an earlier race has left that value
         return False
     if not is_state_or_delta(change) or (value := versions.newest(head_of(record))) is None:

@@ -37,19 +37,13 @@ class PatternWatch:
 
 
 class Phantoms:
-    """The patterns that transactions watch at this node, to learn of keys that appear during their KEYS or SCAN.
-
-    A *watch* collects the keys that match one pattern, among those that other *steps* (updates, MULTIs or scripts) use.
-    `decision` identifies a transaction: it is the key under which the transaction's commit or abort is stored.
-    """
+    """The patterns that transactions watch at this node. A transaction is named by the key of its `decision`."""
 
     def __init__(self) -> None:
         self.watches: dict[tuple[bytes, bytes], PatternWatch] = {}  # by the decision of their step, and their pattern
 
     def begin(self, decision: bytes, pattern: bytes, prefix: bytes, in_use: Iterable[bytes], now_ms: float) -> None:
-        """Starts to watch a pattern for a transaction. The watch begins with the matching keys among `in_use`, which are the
-        row keys that unfinished steps use.
-        """
+        """Starts a watch with the matching keys among `in_use`, the row keys of the open steps."""
         self.watches.setdefault((decision, pattern), PatternWatch(prefix, matcher(pattern), now_ms)).note(in_use)
 
     def note(self, row_keys: list[bytes]) -> None:
@@ -57,10 +51,8 @@ class Phantoms:
             watch.note(row_keys)
 
     def keeps_back(self, name: bytes, now_ms: float) -> bool:
-        """Returns whether a step on the group of keys `name` has to wait for a transaction's KEYS or SCAN in the same bucket.
-
-        A transaction that keeps finding new keys gets a short time without other steps, so that it can finish. Correctness
-        does not depend on this wait.
+        """Returns whether a step on the group `name` should wait for a KEYS or SCAN in its bucket. A transaction that keeps
+        finding new keys gets a short time without other steps, so that it can finish. No promise depends on this wait.
         """
         return any(now_ms < each.exclusive_until_ms and name.startswith(each.prefix) for each in self.watches.values())
 

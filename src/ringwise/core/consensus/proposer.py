@@ -64,11 +64,7 @@ EarlierRun: TypeAlias = tuple[bytes, bytes, WorkingCopy]
 
 
 class Proposers:
-    """Starts the proposers of a node. A *proposer* runs *steps* (updates, MULTIs or scripts) on a group of keys under a
-    lease, and has the owners agree on the changes by Paxos.
-
-    A proposer calls `run` to queue a further step that it needs, or to queue a postponed step again.
-    """
+    """Starts the proposers of a node. They call `run` to queue a further step that they need, or one that was put off."""
 
     def __init__(self, shared: SharedState, keys: LeasedKeys, run: Run, resolve: Resolve) -> None:
         self.shared = shared
@@ -77,11 +73,8 @@ class Proposers:
         self.has_committed = partial(resolve, run)
 
     def start(self, queue: KeyQueue, is_read: bool, then: End, earlier: EarlierRun | None = None) -> None:
-        """Starts a proposer on a fiber for the queue's running steps. `then` gets the proposer's result.
-
-        `is_read` says that the key after which the lease is named needs no read, because the owners have sent equal checksums
-        when they granted the lease. If the steps have already been executed once, `earlier` has the key, its record and the
-        resulting working copy. The proposer then continues from there.
+        """Starts a proposer for the queue's running steps, and gives `then` its ending. `is_read` says that the grants count as a
+        read of the key that names the lease. If the steps have already run, the proposer goes on from `earlier`.
         """
         proposer = Proposer(self, queue, is_read)
         if earlier is not None:
@@ -91,17 +84,7 @@ class Proposers:
 
 
 class Proposer:
-    """Runs the current *steps* (updates, MULTIs or scripts) of one queue, whose lease this node holds, and proposes their
-    changes by Paxos.
-
-    A *run* executes the steps on working copies, and has no effect. The owners then compare the keys that the run has used,
-    and the steps run again if one differs. A *survey* sorts those keys by what they still need, such as a read or a
-    comparison.
-
-    A *read-only check* is a prepare without a ballot, in which the owners only compare checksums. Changes are *pending* if an
-    earlier leaseholder has proposed them, but may not have stored them. A *plain SET* takes no lease. A *large copy* is the
-    result of a command such as COPY, which is sent to the owners before a step stores it under its key.
-    """
+    """Runs the steps of one queue under its lease, and proposes their changes by Paxos."""
 
     _agreement: Agreement | None = None
     _writes: WriteSet | None = None  # It is set once the changes are proposed.
@@ -119,9 +102,7 @@ class Proposer:
         self.reads = ReadSet(self._keys, self._shared, queue, is_read, self._promise_before_scan)
 
     def run(self) -> Ending:
-        """Runs the steps, has the owners agree on their changes if necessary, and writes those. Returns how the attempt has
-        ended, which is AGAIN if the steps need a new lease.
-        """
+        """Returns how the attempt has ended, which is AGAIN if the steps need a new lease."""
         try:
             try:
                 self._propose()
@@ -158,9 +139,7 @@ class Proposer:
     # -- run and prepare
 
     def _run_and_prepare(self) -> Survey:
-        """Repeats runs, comparisons and reads until the last run has used the same records as a majority of the owners has.
-        Returns the survey of that run's keys.
-        """
+        """Repeats runs, comparisons and reads until a run has used the records that a majority has, and returns its survey."""
         reads = self.reads
         is_just_confirmed = False
         while True:
@@ -213,18 +192,16 @@ class Proposer:
             raise LeaseLost
 
     def _may_be_torn(self, survey: Survey) -> bool:
-        """Returns whether the run may have seen a plain SET of one key, and missed an earlier SET of another key. That is
-        ruled out once the owners have compared all records of the run in one prepare.
+        """Returns whether the run may have seen a plain SET of one key, and missed an earlier SET of another. That is ruled out
+        once the owners have compared all records of the run in one prepare.
         """
         if self._agreement is None or len(survey.used) < 2 or self._queue.bucket.grouped or self.reads.pending:
             return False
         return bool(survey.uncompared) or (survey.has_changed and not survey.unread)
 
     def _note_change(self) -> None:
-        """Counts one more case in which a key has changed after the owners compared it.
-
-        After several such cases, or when time is short, it makes plain SETs of the queue's keys wait (R20). Otherwise a run
-        on busy keys might never find all of them unchanged.
+        """Counts that a key has changed after the owners compared it. After several such changes, or when time is short, plain
+        SETs of the group have to wait (R20). Otherwise a run on busy keys might never find them all unchanged.
         """
         queue = self._queue
         now = self._shared.now
@@ -243,11 +220,10 @@ class Proposer:
             self._gives_up_ms = inf
 
     def _needs_promise(self, survey: Survey) -> bool:
-        """Returns whether the run needs a Paxos prepare, or a further one.
+        """Returns whether the run needs a prepare, or a further one.
 
-        Steps that use only the key after which the lease is named usually need none, because the owners confirm the lease
-        after the write (R11). Such steps do need a prepare in three cases: their write must not merge with a concurrent
-        write, an earlier step is unfinished, or no owner has granted the lease.
+        Steps that use only the key that names the lease usually need none, because their write is fenced (R11). They do if one of
+        them decides, if an earlier step is open, or if no owner has granted the lease.
         """
         reads = self.reads
         agreement = self._agreement
@@ -265,12 +241,10 @@ class Proposer:
         return not (agreement.may_change if survey.writes else reads.is_confirmed)
 
     def _begin_round(self, is_counted: bool) -> bool:
-        """Returns whether another round of reads or prepares may be sent. If `is_counted`, the round counts towards the limit
-        on rounds.
+        """Returns whether another round of reads or prepares may be sent. Raises Busy if the keys keep changing under the lock.
 
-        When time is running out, it fails the steps that use keys that have not been read yet, or all steps if none does. It
-        then returns False, and any remaining steps run again. Raises Busy if the keys keep changing even though plain SETs
-        are made to wait.
+        When time is running out, it fails the steps that use unread keys, or all steps if none does, and returns False. Any
+        remaining steps then run again.
         """
         queue = self._queue
         self._rounds = self._rounds + is_counted
@@ -286,10 +260,8 @@ class Proposer:
         return False
 
     def _prepare(self, compared: list[UsedKey], writes: bool, may_check: bool = True) -> bool:
-        """Asks a majority to compare these keys, by a prepare or a read-only check, and takes over any pending changes that
-        the owners report. `writes` says that the run has changed something.
-
-        Returns True when a majority has answered, or False if time was too short to ask.
+        """Has a majority compare these keys, by a prepare or a read-only check, and takes over any pending changes. Returns False
+        if time was too short to ask. `writes` says that the run has changed something.
         """
         reads = self.reads
         lease = self._lease
@@ -330,12 +302,8 @@ class Proposer:
         return self._agreement
 
     def _may_check(self, used: list[UsedKey]) -> bool:
-        """Returns whether a read-only check could replace the prepare, for steps that have used these keys and changed
-        nothing.
-
-        It cannot if a key has expired, may have been evicted, or has versions from other owners. `LeasedKeys.may_check` must
-        allow the check, too. A step that asks whether a large copy was stored always needs a prepare, because only a ballot
-        keeps that copy from being stored later (R17).
+        """Returns whether a read-only check can replace the prepare, for steps that have only read these keys. A step that asks
+        whether a large copy was stored needs a prepare, because only a ballot keeps the copy from being stored later (R17).
         """
         reads = self.reads
         if HAS_PLACED in map(_name_of_step, self._queue.running):
@@ -348,19 +316,15 @@ class Proposer:
         )
 
     def _promise_before_scan(self) -> None:
-        """Gets a Paxos promise from a majority before a script lists keys, unless this proposer has one already. Without the
-        promise, an earlier leaseholder could still create a key that the listing has missed.
-        """
+        """Gets a promise before a script lists keys, so that no earlier leaseholder can create a key that the listing misses."""
         if self._agreement is None and self._lease.is_exact:
             self._prepare([], writes=False, may_check=False)
 
     # -- what earlier leaseholders have left
 
     def _drop_if_aborted(self, pending: bytes) -> None:
-        """Discards the `pending` changes if they belong to a two-phase transaction that has not committed (R17).
-
-        If the transaction is still undecided, this proposes an abort instead of waiting for the coordinator. Raises Busy if
-        the owners that keep the decision cannot be reached.
+        """Drops the `pending` changes if they are an intent whose transaction has not committed (R17). If that is undecided, this
+        proposes an abort. Raises Busy if the owners of the decision cannot be reached.
         """
         if (intent := intent_in(pending)) is None:
             return
@@ -371,14 +335,9 @@ class Proposer:
             raise Busy(NOT_DECIDED, Cause.UNDECIDED) from None
 
     def _end_other_lane(self, agreement: Agreement) -> None:
-        """Switches this proposer to the other lane of its group of keys, in order to complete or discard an unfinished step
-        there.
+        """Switches this proposer to the other lane of its group, in order to end an open step there.
 
-        A *lane* is a series of Paxos ballots. A group has one lane for the consistency levels within a data centre, and one
-        for the levels that count all owners.
-
-        Raises Busy if no majority of the other lane is up. At a sloppy level it does nothing in that case, and the changes of
-        the two lanes merge later.
+        If no majority of that lane is up, it raises Busy. At a sloppy level it does nothing, and the changes merge later.
         """
         level = STRONG if agreement.scope == LOCAL else LOCAL_STRONG
         if agreement.is_majority_up(level.read_scope):
@@ -395,9 +354,8 @@ class Proposer:
     def _may_go_on(self, survey: Survey) -> bool:
         """Returns whether the changes of the last run may be proposed now.
 
-        If not, the call first waits, and the caller then has to survey the keys again. It waits for a large copy to reach the
-        owners (V11), for the owners to say whether a pending large copy is lost, or for a backup to let writes go on (S8).
-        Raises Busy if this node lacks a pending large copy that is not known to be lost.
+        If not, it first waits, for a large copy (V11) or for a backup (S8), and the caller has to survey the keys again. Raises
+        Busy if this node lacks a pending large copy that is not known to be lost.
         """
         reads = self.reads
         queue = self._queue
@@ -423,11 +381,7 @@ class Proposer:
         return False
 
     def _write_set(self, survey: Survey) -> WriteSet | None:
-        """Collects and returns the changes of the last run.
-
-        Returns None if the keys have to be surveyed again. That happens if a key has changed while the fiber was suspended,
-        or if the node could not take a write at once.
-        """
+        """Returns the changes of the last run, or None if the fiber has waited and the keys have to be surveyed again."""
         reads = self.reads
         is_agreed = self._agreement is not None
         writes = WriteSet(reads, self._keys, self._shared, self._queue)
@@ -443,9 +397,7 @@ class Proposer:
         return writes if not is_agreed or writes.is_admitted() else None
 
     def _accept(self, agreement: Agreement, writes: WriteSet) -> NodeId:
-        """Asks a majority to accept the changes, and waits until they are chosen. Returns another owner that has already
-        stored them as ordinary records, or b"".
-        """
+        """Waits until the changes are chosen. Returns another owner that has already stored them, or b""."""
         self._shared.proposals.update(writes.proposed)
         try:
             return agreement.accept(writes.chunk, may_be_stored=bool(writes.proposed) and writes.is_alike)
@@ -460,9 +412,7 @@ class Proposer:
         return self._writes is not None and self._writes.may_take_effect
 
     def _let_go(self, is_stored: bool) -> None:
-        """Unpins the used keys, lets waiting plain SETs go on, and ends the Paxos ballot. `is_stored` says that W owners have
-        stored the changes.
-        """
+        """Unpins the keys, lets plain SETs go on, and ends the ballot. `is_stored` says that W owners have the changes."""
         proposed = self._shared.proposals
         for row_key in self._writes.proposed if self._writes else ():
             if row_key in proposed:  # V2: another leaseholder may still store these dots
@@ -495,10 +445,9 @@ class Proposer:
         return Ending(failure, writes.written if writes else b"", undecided, self._agreement is None)
 
     def _put_off(self, last: Waiting, unstaged: Unstaged) -> None:
-        """Postpones the step `last`, because it needs a large copy that the owners have not received yet (V11).
+        """Postpones the step `last`, because the owners have not yet received a large copy that it needs (V11).
 
-        If this is the first copy that the step needs, the step leaves the queue until the owners have the copy. Other steps
-        go on meanwhile. For a further copy, the step goes back to the front of the queue, and runs under the next lease.
+        For its first copy, the step leaves the queue, so that other steps go on. For a further one, it waits for the next lease.
         """
         queue = self._queue
         if unstaged.is_first:

@@ -1,6 +1,6 @@
 """Runs the steps of a proposer (proposer.py) on this node's copies, notes which keys they use, and reads these (R12).
 
-A run has no effect. It counts when the owners have compared its keys, and begins again if one of them differs. Changes of an
+A *run* has no effect. It counts when the owners have compared its keys, and begins again if one of them differs. Changes of an
 earlier leaseholder that are still pending take the place of the steps.
 """
 
@@ -64,14 +64,7 @@ class Survey(Struct, eq=False):
 
 
 class ReadSet(WorkingCopies):
-    """Runs the *steps* (updates, MULTIs or scripts) of a Paxos proposer, and reads the keys that they use.
-
-    A *run* executes all the steps once on working copies, and has no effect. It is repeated if a key turns out to differ at
-    other owners. This object keeps the working copies and the outcomes of the last run, and the keys that any run has used.
-
-    Changes are *pending* if an earlier leaseholder has proposed them, but may not have stored them. A step is *long* if it
-    has had to yield to the event loop because of its running time.
-    """
+    """The working copies and the outcomes of a proposer's last run, and the keys that any of its runs has used."""
 
     # Python finds only 30 attributes quickly without slots.
     __slots__ = (
@@ -177,9 +170,7 @@ class ReadSet(WorkingCopies):
         return working_copy
 
     def _load(self, used_key: UsedKey) -> None:
-        """Loads a key's record from disk, and waits for it. The first load also fetches the other keys that the steps name,
-        because waiting for them one by one would be slow (B4).
-        """
+        """Loads a key's record from the disk. The first load includes the other keys that the steps name, to save waits (B4)."""
         row_keys = [used_key.row_key]
         slot = used_key.slot
         queue = self._queue
@@ -203,9 +194,7 @@ class ReadSet(WorkingCopies):
             raise failure
 
     def _within_step(self, work: Work) -> None:
-        """Runs `work`, which may wait. If it fails, all steps are aborted, so that the failure does not become the reply of
-        one command.
-        """
+        """Runs `work`, which may wait. Its failure aborts all steps, so that it does not become the reply to one command."""
         try:
             work()
         except Failure as failure:
@@ -214,9 +203,7 @@ class ReadSet(WorkingCopies):
 
     @property
     def _may_use_linearizable(self) -> bool:
-        """Returns whether this run may use linearizable keys. It may at the linearizable level. A run that applies pending
-        changes may at any level, because Paxos has already chosen those changes, or is about to.
-        """
+        """Whether this run may use linearizable keys. Pending changes may at any level, as they are chosen or about to be."""
         return self.is_linearizable or bool(self.pending)
 
     def keys(self) -> list[bytes]:
@@ -268,10 +255,8 @@ class ReadSet(WorkingCopies):
         self.is_outdated = self.is_confirmed = False
 
     def run_on_working_copies(self) -> None:
-        """Runs the queue's running steps in their order, and collects their outcomes.
-
-        It stops early after a long step (B6), after too many changed bytes, or at a step that has to be postponed. The
-        remaining steps go back into the queue for the next lease.
+        """Runs the steps in their order, and collects their outcomes. It stops after a long step (B6), after too many changed
+        bytes, or at a step that is put off. The remaining steps then wait for the next lease.
         """
         queue = self._queue
         fiber = current()
@@ -299,20 +284,14 @@ class ReadSet(WorkingCopies):
             self.is_outdated |= self._has_run_abandoned_step()
 
     def _has_run_abandoned_step(self) -> bool:
-        """Returns whether this run has executed a step whose client has meanwhile given up on it.
-
-        That client may have sent its next write while the run was waiting. The old step would then take effect after that
-        newer write. So the caller repeats the run, which refuses the old step (R22).
+        """Returns whether the client of a step has given up while the run was waiting. Its next write may have come since, and
+        the step must not take effect after that. So the caller repeats the run, which refuses the step (R22).
         """
         ran = zip(self._queue.running, self.outcomes, strict=False)
         return any(waiting.is_abandoned() for waiting, outcome in ran if not isinstance(outcome, Failure))
 
     def adopt(self, key: bytes, record: bytes, working_copy: WorkingCopy) -> None:
-        """Takes over a run that `ShortCut` has already executed on one key, so that the steps need not run again.
-
-        `record` is this node's record of the key before that run, and `working_copy` is the result. The outcomes are taken
-        from the queue's running steps.
-        """
+        """Takes over the run of a `ShortCut`, which has turned `record` into `working_copy`, and left outcomes in the steps."""
         self._begin_run(working_copy.now_ms)
         self.outcomes = [each.outcome for each in self._queue.running]
         self._adopt_key(key, record, working_copy)
@@ -331,8 +310,8 @@ class ReadSet(WorkingCopies):
     def outdate(self, runs_fewer: bool = False) -> None:
         """Notes that the steps have to run again. With `runs_fewer`, the second half of them goes back into the queue.
 
-        The caller sets `runs_fewer` if a key has changed while the run was yielding to the event loop, which could happen in
-        every run. After enough halving, the run either no longer yields, or has only one long step (B6).
+        That is for a key that has changed while the run was waiting, which could happen in every run. After enough halving, the
+        run either no longer waits, or has only one long step (B6).
         """
         self.is_outdated = True
         if runs_fewer and not self.pending:
@@ -344,21 +323,14 @@ class ReadSet(WorkingCopies):
         self.forget_reads()
 
     def turn_to_other_lane(self) -> None:
-        """Forgets all keys, and makes the next run execute no steps. That run only serves to end an unfinished step in the
-        other lane.
-
-        A *lane* is a series of Paxos ballots. A group of keys has one for the consistency levels within a data centre, and
-        one for all owners. The caller has already switched the lease to a level of the other lane.
-        """
+        """Forgets all keys. The next run has no steps, and only ends an open step in the lane of the lease's new level."""
         self._forget_keys()
         self.ends_other_lane = self.is_outdated = True
         self.is_linearizable = self.is_sloppy = self._makes_linearizable = False
 
     def _outcome(self, waiting: Waiting, step: Step) -> Outcome | Failure | None:
-        """Runs one step, and returns its outcome or its failure.
-
-        Returns None if the step has to run again later. That happens if it needs the linearizable level, or if it copies a
-        large value that the owners have to receive first.
+        """Runs one step, and returns its outcome or its failure. Returns None if the step has to run again later, because it
+        needs the linearizable level, or a large copy that the owners have yet to receive.
         """
         # hot path
         if waiting.is_abandoned():
@@ -414,9 +386,7 @@ class ReadSet(WorkingCopies):
     # -- after a run
 
     def survey(self, is_agreed: bool) -> Survey:
-        """Returns the keys of the last run, grouped by what they still need: a read, a comparison of checksums, or a write of
-        their old record to more owners. `is_agreed` says that a Paxos ballot is under way.
-        """
+        """Sorts the keys of the last run by what they still need. `is_agreed` says that a ballot is under way."""
         # hot path
         if len(self.working_copies) > PACED_AT_ONCE and not is_in_slices():
             return self._shared.long_steps.run(self._queue.slot, self.survey, is_agreed)
@@ -448,8 +418,8 @@ class ReadSet(WorkingCopies):
         return all(self._still_counts(used_key, find(used_key.slot, used_key.row_key)) for used_key in changed)
 
     def note_expiries(self) -> None:
-        """Marks the run for repetition if its changes would bring back a key or a field that has expired since the run began.
-        A concurrent GET does not wait for the steps, so it may already have reported that key or field as gone.
+        """Outdates the run if it would bring back a key or a field that has expired since it began. A GET does not wait for the
+        steps, so it may already have reported that key or field as gone.
         """
         if not (self.bucket.grouped or self.pending or self.wall_ms == self._shared.now.wall_ms):
             self._shared.long_steps.run(self._queue.slot, self._note_expiries, self.wall_ms, self._shared.now.wall_ms)
@@ -461,11 +431,10 @@ class ReadSet(WorkingCopies):
                 self.is_outdated |= revives(before, working_copy.record, then_ms, now_ms)
 
     def _still_counts(self, used_key: UsedKey, record: bytes | None) -> bool:
-        """Returns whether the last run is still valid for a key whose record at this node is now `record`.
+        """Returns whether the last run is still valid for a key whose record here is now `record`.
 
-        The run is valid if the record is unchanged. A run with very many keys is also valid if it has only read this key,
-        because such a run would never find all its keys unchanged. The SET that has changed the key then counts as later than
-        the steps (R11).
+        A run on very many keys would never find them all unchanged. So it stays valid if it has only read this key, and the SET
+        that has changed the key counts as later than the steps (R11).
         """
         working_copy = self.working_copies[used_key.key]
         is_only_read = working_copy.record is used_key.record and working_copy.evicted_stamp is None
@@ -474,9 +443,8 @@ class ReadSet(WorkingCopies):
         return is_same_record(record, used_key.local)
 
     def _is_to_share(self, used_key: UsedKey) -> bool:
-        """Returns whether the key is a large string that the run has changed, and whose old record has not been sent to W
-        owners yet. Sending the old record first lets the run's change travel as a small patch, instead of the whole string
-        (V3).
+        """Returns whether the key is a changed large string whose old record has not been sent to W owners yet. Once it has, the
+        change can travel as a small patch (V3).
         """
         if used_key.shared is not None or type(used_key.record) is not LargeString:
             return False
@@ -509,11 +477,8 @@ class ReadSet(WorkingCopies):
         self.wait_for_all()
 
     def _asks_all_first(self, used_key: UsedKey) -> bool:
-        """Returns whether the first read of a key should go to all its owners.
-
-        It should if the bucket evicts keys, and the steps use a majority but are not linearizable. All owners must be up and
-        in this data centre, and the slot must not be moving. A read of fewer owners could spread an old value whose successor
-        the other owners have evicted (S7).
+        """Returns whether the first read of a key should go to all its owners. In a bucket that evicts, a read of fewer could
+        spread an old value whose successor the others have evicted (S7).
         """
         if (
             not (used_key.bucket.evicts and self._queue.lease.is_exact and used_key.all_answered is None)
@@ -585,9 +550,7 @@ class ReadSet(WorkingCopies):
             self._all_ended.set()
 
     def let_go(self) -> None:
-        """Unpins the used keys, and drops the references to them and to the proposer. The keys and the proposer refer back to
-        this object, so otherwise only the garbage collector could free them.
-        """
+        """Unpins the used keys, and breaks the circles of references to them and to the proposer."""
         self._forget_keys()
         self.failure = None
         del self._before_scan

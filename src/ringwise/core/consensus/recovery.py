@@ -51,14 +51,9 @@ _Notices: TypeAlias = defaultdict[NodeId, list[_Notice]]  # by owner
 
 
 class Settling:
-    """Cleans up the Paxos state that *steps* (updates, MULTIs or scripts) have left on idle groups of keys at this owner.
+    """Ends the open steps of idle groups at this owner, and forgets settled ballots. `finish` runs an empty step on a group.
 
-    A step is *open* from its prepare until it is *settled*, which means that a majority has stored its changes as ordinary
-    records. Changes that are accepted but not yet settled are *pending*. A *vote* is what this owner has promised and
-    accepted in one *lane*, which is one of a group's two series of ballots.
-
-    This class ends an open step by calling `finish`, which runs an empty step on the group of a key. It later forgets the
-    settled ballots. Its jobs send only ballots and no records, so tombstone collection need not wait for them (V8).
+    Its jobs send only ballots and no records, so tombstone collection need not wait for them (V8).
     """
 
     def __init__(
@@ -88,11 +83,9 @@ class Settling:
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether all changes in this node's votes are younger than a request timeout.
-
-        Tombstones are collected only while this is True, because an older change that is completed later may bring back a
-        deleted value (V8). Settled changes count too as long as the log still has them, because a restart makes them pending
-        again.
+        """Whether tombstones may be collected. They may while all changes in this node's votes are younger than a request
+        timeout, because an older one may bring back a deleted value when it is finished (V8). Settled changes count as long as
+        the log has them, because a restart makes them pending again.
         """
         acceptor = self._acceptor
         since_ms = self._now.now_ms - self._config.request_timeout_ms
@@ -121,12 +114,7 @@ class Settling:
         return self._timers.first(self._now.now_ms + LOOK_SHARE * timeout_ms, *idle_ms)
 
     def _check_joint_votes(self) -> bool:
-        """Cleans up *joint votes*, each of which covers several groups of a transaction. Returns whether more work may be
-        left.
-
-        It forgets those that were settled long enough ago. If one has been open and idle for a request timeout, it is split
-        into a vote for each group.
-        """
+        """Forgets old settled joint votes, and takes an idle open one apart. Returns whether more work may be left."""
         acceptor = self._acceptor
         now_ms = self._now.now_ms
         count = 0
@@ -141,9 +129,7 @@ class Settling:
         return count >= CHECKED_MAX or vote is not None
 
     def _shrink_some(self) -> bool:
-        """Rewrites some old votes in the log, leaving out the changes that are settled. This also covers groups that are
-        never idle. Returns whether more such votes may be left.
-        """
+        """Logs some old votes again without their settled changes, also for busy groups. Returns whether more may be left."""
         acceptor = self._acceptor
         old_ms = self._now.now_ms - self._config.request_timeout_ms * SHRINK_SHARE
         old = takewhile(lambda item: item[1] <= old_ms, acceptor.logged_ms.items())
@@ -156,11 +142,7 @@ class Settling:
         return CHECKED_MAX in (len(lanes), len(joint))
 
     def _check_some(self) -> bool:
-        """Cleans up the next batch of groups, and returns whether another batch should follow at once.
-
-        An idle group with an open step gets an empty step, which ends the open one. A settled group is forgotten. If the
-        other owners must first hear that the group is settled, they are told instead.
-        """
+        """Takes the next groups one stage further towards being forgotten. Returns whether more should follow at once."""
         acceptor = self._acceptor
         blocked = 0
         notices: _Notices = defaultdict(list)
@@ -201,9 +183,7 @@ class Settling:
             self._finish(b"{%b}" % tag if can_be_tag(tag) else tag, _LEVELS.get(group.scope, STRONG), bucket)
 
     def _tell_all(self, name: bytes, group: GroupVotes, notices: _Notices) -> bool:
-        """Adds a message to `notices` for each other owner of the group in this data centre. The message says that the
-        group's step is settled. Returns True, or False without adding anything if one of those owners is down.
-        """
+        """Adds a notice for each other owner in this data centre. Returns False, and adds none, if one of them is down."""
         self._acceptor.shrink(group)
         replicas = self._topology.in_scope(self._topology.owner_set[group.slot], group.scope)
         untold = {*replicas.writers} - {self._peers.me, *replicas.distant}
@@ -216,9 +196,7 @@ class Settling:
         return True
 
     def _tell(self, owner: NodeId, notices: list[_Notice], job: Job) -> None:
-        """Tells an owner that the steps in `notices` are settled, and waits for its answer. A group may be forgotten when the
-        last of its owners has acknowledged.
-        """
+        """Sends an owner its notices. A group may be forgotten when the last of its owners has acknowledged."""
         if not self._send(job, owner, [each.step for each in notices], hands_over=False):
             return
         for group, step, epoch, untold in notices:
@@ -238,9 +216,8 @@ class Settling:
     def holds_up(self, peer: NodeId) -> bool:
         """Returns whether this node must still refuse to list its keys for a peer that wants to repair or copy them (T4).
 
-        It must refuse while it has leases or open steps from before the last change of owners. It must also refuse while the
-        peer is a new owner that has not received this node's settled ballots. In that case, the call starts to send those
-        ballots.
+        It must while it has leases or open steps from before the last change of owners. It also must while the peer is a new
+        owner that lacks this node's settled ballots, and the call then starts to send these.
         """
         acceptor = self._acceptor
         topology = self._topology
@@ -270,20 +247,17 @@ class Settling:
         return bool(untold)
 
     def _can_end(self, group: GroupVotes) -> bool:
-        """Returns whether a majority of the group's owners are still members of the cluster. An open step can be settled only
-        then.
+        """Returns whether a majority of the group's owners are still members, without which an open step cannot be settled.
 
-        If they are not, a new owner has to copy the slot first. The open step is not lost meanwhile, because the first
-        majority with the new owner includes all remaining owners.
+        Otherwise a new owner has to copy the slot first. The step is not lost meanwhile, because the first majority with the new
+        owner includes all remaining owners.
         """
         topology = self._topology
         replicas = topology.in_scope(topology.owner_set[group.slot], group.scope)
         return replicas.is_majority([each for each in replicas.writers if each not in topology.former])
 
     def _hand_over(self, peer: NodeId, ballots: dict[bytes, bytes], job: Job) -> None:
-        """Sends a new owner the settled steps of the lanes in `ballots`, and removes each lane from `ballots` once the owner
-        has acknowledged it.
-        """
+        """Sends a new owner the settled steps of the lanes in `ballots`, and removes each lane that it has acknowledged."""
         while (steps := self._next_to_hand_over(ballots)) and self._send(job, peer, steps, hands_over=True):
             count = len(ballots)
             for step in steps:
@@ -292,11 +266,7 @@ class Settling:
                 return
 
     def _next_to_hand_over(self, ballots: dict[bytes, bytes]) -> list[SettledStep]:
-        """Returns the next batch of settled steps to send to a new owner.
-
-        `ballots` maps each lane to a ballot. A lane is included only once that ballot is settled. Lanes that this node has
-        forgotten are removed from `ballots`.
-        """
+        """Returns the steps of the next lanes in `ballots` whose ballot is settled, and removes the lanes that are forgotten."""
         steps = []
         for lane, ballot in list(islice(ballots.items(), CHECKED_MAX)):
             group = self._acceptor.groups.get(lane)

@@ -51,9 +51,7 @@ def _no_patience() -> float:
 
 
 class Rounds:
-    """What the Paxos rounds of a node share. A *step* is an update, a MULTI or a script that the owners agree on in such
-    rounds.
-    """
+    """What the rounds of a node share."""
 
     def __init__(self, shared: SharedState, polls: Polls, acceptor: StepAcceptor, leases: Leases) -> None:
         self._topology = shared.topology
@@ -63,18 +61,14 @@ class Rounds:
         self._leases = leases
 
     def have_moved(self, row_key: bytes, slots: Iterable[int], epoch: int) -> bool:
-        """Returns whether one of the slots has changed its owners since the topology `epoch`, or the bucket of `row_key` has
-        been flushed.
-        """
+        """Returns whether one of the slots has moved since `epoch`, or the bucket of `row_key` has been flushed."""
         if row_key[:BUCKET_BYTES] not in self._live:
             return True
         topology = self._topology
         return topology.epoch != epoch and any(topology.changed[slot] > epoch for slot in slots)
 
     def settle(self, step: SettledStep, owners: Sequence[NodeId], at_release: bool = False) -> None:
-        """Records at this node that a step is finished, because a majority has stored its changes, and tells the other
-        `owners` so. With `at_release`, they are told only when the step's lease is released.
-        """
+        """Settles a step here, and tells the other `owners`. With `at_release`, they are told only when its lease is released."""
         # hot path
         self.acceptor.settle(*step)
         if at_release:
@@ -84,11 +78,7 @@ class Rounds:
 
 
 class Round(Poll):
-    """One Paxos prepare or accept, for one group of keys or for many.
-
-    The *voters* are the owners that are asked first. If one of them refuses or is slow, the round asks the other owners,
-    unless the voters are *fixed*. The caller adds this node's own vote, by `count` or `note`.
-    """
+    """One prepare or accept, for one group or for many. The caller adds this node's own vote, by `count` or `note`."""
 
     is_won = False
     has_moved = False  # The round has ended because of a new topology.
@@ -107,8 +97,7 @@ class Round(Poll):
         has_fixed_voters: bool = False,
         patience_ms: Callable[[], float] = _no_patience,
     ) -> None:
-        """Opens a round among the owners of `slots[0]`. `row_key` names any one of the round's groups of keys. `then` is
-        called when the round has ended.
+        """Opens a round among the owners of `slots[0]`. `row_key` names any of its groups, and `then` is called at its end.
 
         A voter counts as slow only after `patience_ms`. A round with fixed voters waits for all of them, and measures
         `patience_ms` from the last message of any voter that has not answered yet.
@@ -124,11 +113,7 @@ class Round(Poll):
         self.votes: dict[NodeId, StepVote] = {}  # the first vote of each owner, which may be a refusal
 
     def send(self, question: Question, voters: Iterable[NodeId], rows_for_others: Sequence[Row] = ()) -> None:
-        """Sends the prepare or accept to the voters.
-
-        If `question` is an AcceptSteps, `rows_for_others` may give a subset of its rows. Any other owners that are asked
-        later then get only that subset.
-        """
+        """Sends the question to the voters. With `rows_for_others`, any further owners get only those rows."""
         # hot path
         self.frame = encode(question)
         if isinstance(question, AcceptSteps):

@@ -19,18 +19,15 @@ from ringwise.core.operations.working_copy import WorkingCopy
 
 
 class ShortCut:
-    """Runs *steps* (updates, MULTIs or scripts) directly on one key. If that is not enough, it hands them to a *proposer*
-    (proposer.py), which can use several keys and runs the full Paxos protocol.
-    """
+    """Runs steps directly on one key, and hands them to a proposer if that is not enough."""
 
     def __init__(self, shared: SharedState, proposers: Proposers) -> None:
         self._conditions = shared.conditions
         self._proposers = proposers
 
     def run_steps(self, queue: KeyQueue, working_copy: WorkingCopy, fiber: Fiber) -> bytes | None:
-        """Runs the queue's running steps on one working copy, and stores each step's outcome or failure in the step.
-
-        Returns the resulting record, or None if the steps need a proposer, for example because they use a second key.
+        """Runs the queue's running steps on one working copy, and stores each outcome in its step. Returns the resulting record,
+        or None if the steps need a proposer, for example because they use a second key.
         """
         # hot path
         record = working_copy.whole()
@@ -59,9 +56,7 @@ class ShortCut:
     def give_way(
         self, queue: KeyQueue, key: bytes, record: bytes, working_copy: WorkingCopy | None, is_read: bool, then: End
     ) -> None:
-        """Hands the running steps to a proposer. `working_copy` is their result on this node's `record` of the key, or None
-        if the proposer has to run them again.
-        """
+        """Hands the steps to a proposer. `working_copy` is their result on `record`, or None if they have to run again."""
         if working_copy is None:
             queue.widen()
         self._proposers.start(queue, is_read, then, None if working_copy is None else (key, record, working_copy))

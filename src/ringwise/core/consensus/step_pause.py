@@ -11,10 +11,7 @@ from ringwise.core.local.long_steps import LongSteps
 
 
 class StepPause:
-    """Holds back this node's *steps* (updates, MULTIs or scripts) that write, while a backup takes its snapshots.
-
-    Steps that only read go on. An `attempt` is any object that stands for some steps that write together.
-    """
+    """Holds back this node's steps that write. An `attempt` is any object that stands for steps that write together."""
 
     def __init__(self, long_steps: LongSteps) -> None:
         self._long_steps = long_steps
@@ -37,9 +34,7 @@ class StepPause:
             go_on()
 
     def after_end(self, attempt: object, slot: int, then: Work) -> None:
-        """Calls `then` when the pause has ended. Until then, the attempt does not count as writing, and the steps in `slot`
-        do not time out (B6).
-        """
+        """Calls `then` after the pause. Until then, the attempt does not count as writing, and `slot` has no timeouts (B6)."""
         self._waiting += self._long_steps.keep_busy(slot), then
         self.leave(attempt)
 

@@ -18,8 +18,8 @@ CHANGE_BYTES_MAX = 32 * 1024  # the largest change that shares a frame with othe
 
 
 def to_store(before: bytes, local: bytes, after: bytes) -> bytes:
-    """Returns the record to store after an update has turned `before` into `after`. If this node's record has meanwhile
-    changed to `local`, the result merges `local` and `after`. It may raise PageUnreadable.
+    """Returns the record to store after a step has turned `before` into `after`. If this node's record has meanwhile changed to
+    `local`, the result merges the two. It may raise PageUnreadable.
     """
     state = after if is_same_record(local, before) else versions.merge(local, after)
     return collection_sync.ready_to_send(local[:CHECKSUM_BYTES], state, local)
@@ -35,8 +35,8 @@ def exists(record: bytes, wall_ms: int) -> bool:
 
 
 def small_row(leased_key: LeasedKey, after: bytes) -> Row | None:
-    """Returns the row to send to the other owners, so that they change the key's record to `after`. Returns None if the
-    change is too large to share a message with other changes. It may raise PageUnreadable.
+    """Returns the row that changes the key's record to `after` at other owners, or None if it is too large to share a message
+    with others. It may raise PageUnreadable.
     """
     # hot path
     base = leased_key.record[:CHECKSUM_BYTES]
@@ -51,9 +51,7 @@ def small_row(leased_key: LeasedKey, after: bytes) -> Row | None:
 
 
 def sent_row(slot: int, row_key: bytes, record: bytes, after: bytes) -> Row:
-    """Returns the row to send to owners that have `record`, so that they change it to `after`. The change may have any size.
-    The call may suspend its fiber, and may raise PageUnreadable.
-    """
+    """Returns the row, of any size, that changes `record` to `after` at other owners. It may wait, or raise PageUnreadable."""
     # hot path
     if type(after) is bytes:
         return slot, row_key, record[:CHECKSUM_BYTES], after
@@ -63,28 +61,22 @@ def sent_row(slot: int, row_key: bytes, record: bytes, after: bytes) -> Row:
 
 
 def encode_if_whole(record: bytes, after: bytes) -> None:
-    """Encodes `after` in advance if it is a large collection that has to be sent whole, and not as a change of `record`.
-
-    The collection caches the bytes for the later write. Encoding can yield to the event loop here, which it could not do
-    during the write.
+    """Encodes `after` in advance if it is a large collection that has to be sent whole. The collection keeps the bytes for the
+    write, during which the encoding could not pause.
     """
     if isinstance(after, IndexedCollection) and size_of_change(record, after) == size_of(after) >= LARGE_BYTES:
         after.encoded(may_pause=True)
 
 
 def first_expiry_ms(life: Lifetime) -> int:
-    """Returns the earliest time at which a key with this lifetime, or one of its fields, expires. Returns NEVER if nothing
-    expires.
-    """
+    """Returns the earliest time at which a key with this lifetime, or one of its fields, expires, or else NEVER."""
     # After this time, even a step that only reads needs a Paxos ballot. An earlier leaseholder may have extended the expiry
     # in time, and only a ballot keeps that change from taking effect after the read.
     return min(life.ends_ms or NEVER, life.fields_ms)
 
 
 def revives(before: bytes, after: bytes, then_ms: int, now_ms: int) -> bool:
-    """Returns whether the change from `before` to `after`, made at `then_ms`, brings back a key or a field that a GET may
-    have seen expire by `now_ms`.
-    """
+    """Returns whether a change made at `then_ms` brings back a key or a field that a GET may have seen expire by `now_ms`."""
     if before and not exists(before, now_ms):
         return exists(before, then_ms) and exists(after, now_ms)
     return revives_field(before, after, then_ms, now_ms)

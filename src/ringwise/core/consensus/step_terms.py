@@ -14,7 +14,7 @@ from ringwise.core.sink import Sink
 
 
 class StepTerms:
-    """Decides the consistency level and the deadline of a *step*, which is an update, a MULTI or a script."""
+    """Decides the level and the deadline of a step."""
 
     def __init__(self, shared: SharedState, linearizable: LinearizableKeys) -> None:
         self._peers = shared.peers
@@ -25,15 +25,11 @@ class StepTerms:
         self._linearizable = linearizable
 
     def shown(self, step: Step, sink: Sink) -> Sink:
-        """Returns `sink`, the receiver of the step's result, in a wrapper that converts linearizable records to what a client
-        may see. Returns `sink` itself if it is wrapped already, or if the step yields replies instead of records.
-        """
+        """Wraps `sink` so that it gets linearizable records as a client may see them, unless the step yields replies instead."""
         return sink if step.name == COMMANDS or isinstance(sink, Shown) else Shown(sink, self._now)
 
     def make_linearizable(self, waiting: Waiting, bucket: Bucket, converts_keys: bool = False) -> None:
-        """Raises the level of a waiting step to what a linearizable key needs. With `converts_keys`, the step will also make
-        the keys that it changes linearizable.
-        """
+        """Raises a step's level to what a linearizable key needs. With `converts_keys`, the keys that it changes become such."""
         # hot path
         slot = bucket.slot_of(waiting.key)
         is_several = waiting.step.is_several
@@ -52,10 +48,8 @@ class StepTerms:
         return self.deadline_ms(slot, waiting) <= self._now.now_ms
 
     def deadline_ms(self, slot: int, waiting: Waiting) -> float:
-        """Returns the time at which a step is refused if it is still waiting.
-
-        The deadline is extended if this node is slow (B3), if a long-running step has occupied the slot (B6), or if the step
-        has waited for another node's lease.
+        """Returns the time at which a step is refused if it still waits. That is later if this node is slow (B3), if a long step
+        has occupied the slot (B6), or if the step has waited for another node's lease.
         """
         timeout_ms = self._peers.timeout_ms
         since_ms = self._long_steps.since_ms(slot, waiting.arrived_ms)

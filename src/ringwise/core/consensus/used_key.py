@@ -27,7 +27,7 @@ class Group(Protocol):
 
 
 class UsedKey(Struct, LeasedKey, eq=False):
-    """A key that an update, a MULTI or a script has used, with what is known of its record here and at the other owners."""
+    """A key that a step has used, with what is known of its record here and at the other owners."""
 
     _group: Group
     key: bytes
@@ -58,10 +58,8 @@ class UsedKey(Struct, LeasedKey, eq=False):
         return self.is_read and not self.may_be_evicted
 
     def base_of(self, after: bytes) -> bytes:
-        """Returns the checksum of the key's old record, from which the new record `after` was made.
-
-        Returns UNKNOWN if `after` is a large string and a majority may lack the old record. The whole string is then sent
-        instead of a patch.
+        """Returns the checksum of the record from which `after` was made. For a large string whose old record a majority may
+        lack, it returns UNKNOWN, so that the whole string is sent instead of a patch.
         """
         checksum = self.record[CHECKSUM]
         is_lone = not (self.is_alike or (checksum and self.shared == checksum))
@@ -103,9 +101,7 @@ Afters: TypeAlias = list[tuple[UsedKey, bytes]]  # the used keys, with the recor
 
 
 class Sharing(NullSink):
-    """The sink of a write that brings a large string's record to W owners. If that fails, the pending change is the whole
-    string.
-    """
+    """The sink of a write that brings a large string's record to W owners. If that fails, the whole string is proposed."""
 
     def __init__(self, group: Group, used_key: UsedKey) -> None:
         self._group = group

@@ -25,11 +25,8 @@ GROUPS_AT_ONCE = 256  # So many take a few milliseconds.
 
 
 class VoteLoader:
-    """Loads this node's logged votes after a start, and calls `then` at the end.
-
-    A vote is what this node has promised and accepted in one *lane*, which is the series of Paxos ballots of one group of
-    keys, at local levels or among all owners. `restore` gets each lane, its vote and the checksum of the row that stores the
-    vote. It may get a later vote of the same lane afterwards.
+    """Loads this node's logged votes, and calls `then` at the end. `restore` gets each lane, its vote and the checksum of its
+    row, and may get a later vote of the same lane afterwards.
     """
 
     def __init__(
@@ -58,11 +55,10 @@ class VoteLoader:
             self._has_begun = False
 
     def _listed(self, names: list[tuple[int, bytes]] | None, upto: int) -> None:
-        """Takes one page of row names that the store has listed, and reads the votes among those rows. The next page begins
-        at `upto`.
+        """Reads the votes in one page of row names. The next page begins at `upto`.
 
-        `names` is None if the listing has failed, and the next `load` then tries again. After LOAD_TRIES_MAX failures,
-        loading goes on without the unlisted votes. The health condition `hints_unreadable` reports that loss.
+        `names` is None if the listing has failed, and the next `load` then tries again. After LOAD_TRIES_MAX failures, loading
+        goes on without the unlisted votes. The condition `hints_unreadable` reports that loss.
         """
         if names is None and self._tries < LOAD_TRIES_MAX:
             self._has_begun = False
@@ -72,10 +68,8 @@ class VoteLoader:
         self._read(lanes, self._end if names is None else upto)
 
     def _read(self, lanes: list[bytes], upto: int, is_fetched: bool = False) -> None:
-        """Reads the stored vote of each of these lanes, and passes it to `restore`. It then asks the store for the next page
-        of row names, which begins at `upto`.
-
-        A damaged vote is skipped, as if a power cut had lost it. The background check of the disk reports the damage (S4).
+        """Restores the votes of these lanes, and then lists the page that begins at `upto`. A damaged vote is skipped, as if a
+        power cut had lost it. The background check of the disk reports the damage (S4).
         """
         while lanes:
             row = self._store.find(self._slot, row_key := row_key_of(lanes[-1]))

@@ -4,6 +4,7 @@
         ─▶ no owner can have changes pending that were dropped ─▶ forgotten (recovery.py)
 
 The rules are those of CASPaxos, whose state is the changes of the last step. A step without changes is settled at once.
+From its promise until it is settled, a step is *open*.
 Steps at local levels are agreed in a *lane* of their own, because a majority in one data centre need not meet one of all owners.
 
 Invariants
@@ -51,9 +52,7 @@ SETTLED, PROMISED, ACCEPTED = Standing
 
 
 class GroupVotes(Struct, eq=False, gc=False):
-    """What an owner has promised and accepted in one lane of a group of keys. A *lane* is a series of Paxos ballots: a group
-    has one for the consistency levels within a data centre, and one for all owners.
-    """
+    """What an owner has promised and accepted in one lane of a group."""
 
     name: bytes  # its row key
     lane: bytes
@@ -82,9 +81,7 @@ class GroupVotes(Struct, eq=False, gc=False):
 
     @property
     def is_open(self) -> bool:
-        """Returns whether a leaseholder has begun a ballot in this lane, and this owner has not yet heard that the ballot is
-        finished.
-        """
+        """Whether a leaseholder has begun a ballot in this lane that this owner does not know to be settled."""
         return self.asked > self.settled
 
     @property
@@ -112,15 +109,7 @@ class _AllNames:
 
 
 class VoteTable:
-    """The part of `StepAcceptor` that remembers and logs its Paxos promises and accepts, its *votes*, for each group of keys.
-
-    A *step* is an update, a MULTI or a script. It is *open* from its prepare until it is *settled*, which means that a
-    majority has stored its changes as ordinary records. Changes that are accepted but not yet settled are *pending*.
-
-    A group has two *lanes* of ballots: one for the consistency levels within a data centre (the scope LOCAL), and one for all
-    owners (EVERYWHERE). The votes of a lane are logged in one *row*. A *joint vote* covers several groups of a transaction,
-    and the *intents* of a transaction are its prepared changes.
-    """
+    """The part of `StepAcceptor` that remembers its votes, and logs those of each lane in one row."""
 
     def __init__(self, shared: SharedState, granter: Granter) -> None:
         self._shared = shared
@@ -196,8 +185,8 @@ class VoteTable:
         return [each.slot for each in self.groups.values()] + self.pending_slots() if self.is_loaded else None
 
     def keys_in_use(self) -> list[bytes] | None:
-        """Returns the row keys that the open steps use, as far as their leaseholders have named them. Returns None if some
-        are unknown, because the votes are being loaded, or a step is from before this node's start.
+        """Returns the row keys that the open steps use, as far as their leaseholders have named them. Returns None if some are
+        unknown, because the votes are being loaded, or a step is from before this node's start.
         """
         groups = [each for name in sorted(self._open - self.joint.open.keys()) for each in self.lanes(name)]
         if not self.is_loaded or any(each.used is None for each in groups):
@@ -213,9 +202,7 @@ class VoteTable:
         return group.settled if (group := self.groups.get(lane_of(name, scope))) else NO_BALLOT
 
     def scope_at(self, slot: int, scope: int) -> int:
-        """Returns the scope in which steps on a slot are agreed. That is `scope`, except that LOCAL becomes EVERYWHERE if all
-        owners of the slot are in this data centre.
-        """
+        """Returns the scope in which steps on a slot are agreed. LOCAL becomes EVERYWHERE if no owner is distant."""
         is_whole = scope == LOCAL and not self._topology.in_scope(self._topology.owner_set[slot], LOCAL).distant
         return EVERYWHERE if is_whole else scope
 
@@ -302,11 +289,8 @@ class VoteTable:
     # -- votes without a prepare of their own (fast_path.py, transactions/voter.py)
 
     def is_calm(self, name: bytes, ballot: bytes, settled: bytes | None = None) -> bool:
-        """Returns whether this node could promise the ballot for a group, and would have no earlier step to report with the
-        promise.
-
-        The group must have no open step, and no votes in its LOCAL lane. If the ballot `settled` is given, this node must not
-        have accepted a later one.
+        """Returns whether this node could promise the ballot for a group, and would have no earlier step to report. If `settled`
+        is given, this node must not have accepted a later ballot.
         """
         # hot path
         if name in self.granter.open_groups or name + LOCAL_LANE in self.groups:
@@ -316,11 +300,8 @@ class VoteTable:
         return ballot > group.promised and (settled is None or group.accepted <= settled)
 
     def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, row_key: bytes, is_synced: bool) -> bool:
-        """Promises a ballot that came with a request for a lease, and returns True.
-
-        Returns False if the leaseholder has to send a separate prepare, because `is_calm` is False or the log cannot be
-        written now. `row_key` names the key that the steps will use. The caller must use `after_log` to send the promise only
-        after it is logged.
+        """Promises a ballot that came with a request for a lease, for steps on `row_key`. Returns False if the leaseholder has to
+        send a separate prepare instead. The caller must send the promise by `after_log`.
         """
         # hot path
         if self._store.failed or not self.is_calm(name, ballot):
@@ -333,9 +314,7 @@ class VoteTable:
             self._log(group)
 
     def can_promise(self, name: bytes, ballot: bytes) -> bool:
-        """Returns whether the ballot is above all that this node has promised for the group. The caller has checked that no
-        step is open in the group.
-        """
+        """Returns whether the ballot is above all that this node has promised for a group that has no open step."""
         # hot path
         if (local := self.groups.get(name + LOCAL_LANE)) is not None and ballot <= local.near:
             return False
@@ -361,9 +340,7 @@ class VoteTable:
         scope: int = EVERYWHERE,
         is_near: bool = True,
     ) -> GroupVotes:
-        """Promises a ballot for a step on these keys, and returns the group's votes. It does not log the group's row. The
-        caller has checked that no other step is open in the group.
-        """
+        """Promises a ballot in a group that has no other open step, and returns the group's votes. It logs nothing."""
         # hot path
         self._open_step(group := self._group(name, slot, scope), ballot, is_near)
         if len(self._topology.owners[slot]) > 3:  # The reason is in `StepAcceptor.vote`.
@@ -377,9 +354,7 @@ class VoteTable:
         return group
 
     def withdraw(self, name: bytes, ballot: bytes) -> None:
-        """Takes back a ballot that this node has promised when it granted a lease, so that no step stays open under that
-        ballot. The caller knows that the leaseholder has proposed nothing under the ballot, and never will.
-        """
+        """Takes back the promise of a ballot, under which the leaseholder has proposed nothing and never will."""
         if (group := self.votes_on(name)) is not None and group.asked == ballot > group.accepted:
             group.asked = group.near = group.settled
             self._end_step(group)
@@ -387,12 +362,7 @@ class VoteTable:
     def accept_row(
         self, name: bytes, ballot: bytes, epoch: int, row: Row, is_synced: bool = False, receipt: Row | None = None
     ) -> None:
-        """Accepts and logs `row`, the change of one key, under a ballot. The caller has checked that no greater ballot is
-        promised.
-
-        A `receipt` is accepted together with the change. It stores the reply of a step that another node has forwarded, so
-        that a retry does not run the step twice.
-        """
+        """Accepts and logs the change of one key, with its `receipt` if it has one. No greater ballot may be promised."""
         # hot path
         slot, row_key, base, record = row
         if (group := self.votes_on(name)) is None or group.asked != ballot:  # else its grant has done this
@@ -408,9 +378,7 @@ class VoteTable:
     # -- the same votes on the groups of a transaction (joint_votes.py)
 
     def promise_all(self, proposal: Proposal, groups: list[BulkGroup]) -> JointVote:
-        """Promises a transaction's ballot for all these groups in one joint vote, and returns that vote. A repeated call
-        returns the same vote. The caller has checked that no other step is open in the groups.
-        """
+        """Promises a transaction's ballot for groups that have no other open step. A repeated call returns the same vote."""
         # hot path
         if (vote := self.joint.by_ballot.get(ballot := proposal.ballot)) is not None:
             return vote
@@ -428,10 +396,8 @@ class VoteTable:
         return vote
 
     def accept_all(self, proposal: Proposal, groups: list[BulkGroup]) -> None:
-        """Accepts and logs a transaction's intents for all these groups in one joint vote.
-
-        If a group has more than three owners, each group gets its own vote instead. The other owners must then acknowledge
-        that a step is settled, and that is tracked for each group separately.
+        """Accepts and logs a transaction's intents in one joint vote. With more than three owners, each group gets its own vote
+        instead, because the owners then have to acknowledge for each group that it is settled.
         """
         # hot path
         if (vote := self.promise_all(proposal, groups)).is_accepted:
@@ -445,10 +411,8 @@ class VoteTable:
             self.phantoms.note(vote.row_keys())
 
     def settle_all(self, vote: JointVote, may_lack: bool) -> None:
-        """Settles the step of a joint vote in all its groups.
-
-        `may_lack` says that this node may not have stored the changes yet. Reads at this node then still wait for those
-        changes, for up to a request timeout (R21).
+        """Settles a joint vote in all its groups. `may_lack` says that this node may not have stored the changes yet. Reads here
+        then still wait for them, for up to a request timeout (R21).
         """
         # hot path
         pending = self._pending_groups
@@ -465,9 +429,7 @@ class VoteTable:
         self.joint.keep_settled(vote, filterfalse(self.groups.__contains__, vote.groups))
 
     def forget_all(self, vote: JointVote) -> None:
-        """Forgets a settled joint vote. A group keeps the vote's ballot in a vote of its own if the group is leased, or if
-        this node is comparing the group's checksums for a read.
-        """
+        """Forgets a settled joint vote. A group that is leased or being checked keeps the ballot in a vote of its own."""
         # hot path
         for name in sorted((vote.groups.keys() & self.being_checked) | (vote.groups.keys() & self.granter.names)):
             self._copy_settled(name)
@@ -492,9 +454,7 @@ class VoteTable:
         self.joint.drop(vote)
 
     def _separate(self, name: bytes) -> None:
-        """Gives a group a vote of its own if a joint vote covers it. Afterwards, `self.groups` has all that this node knows
-        of the group.
-        """
+        """Gives a group a vote of its own if a joint vote covers it, so that `groups` has all that is known of the group."""
         self._copy_settled(name)
         if (vote := self.joint.open.get(name)) is not None:
             self.take_apart(vote)
@@ -510,9 +470,7 @@ class VoteTable:
     # -- the end of a step
 
     def settle(self, name: bytes, slot: int, scope: int, ballot: bytes) -> GroupVotes:
-        """Notes that a majority has stored the changes of this ballot as ordinary records, and drops the pending changes up
-        to that ballot. Returns the group's votes.
-        """
+        """Notes that a majority has stored the changes of this ballot, drops the pending ones up to it, and returns the votes."""
         group = self._group(name, slot, scope)
         self._settle(group, ballot)
         return group

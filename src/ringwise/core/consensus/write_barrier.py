@@ -57,13 +57,8 @@ class _Question:
 
 
 class WriteBarriers:
-    """Sends the write barriers of this node, and answers those of others.
-
-    A *write barrier* is a request that precedes an update. In its answer, an owner confirms that the asking node has all that
-    owner's earlier plain SETs in some slots. The owner also promises that its later SETs will get greater timestamps (R11).
-    `floors` has, by slot, the timestamp that forwarded writes therefore have to exceed.
-
-    All updates of one *turn*, which is one pass of the event loop, share a barrier.
+    """Sends the write barriers of this node, and answers those of others. `floors` has, by slot, the stamp that forwarded writes
+    have to exceed because of these answers.
     """
 
     def __init__(self, shared: SharedState, floors: dict[int, int]) -> None:
@@ -87,9 +82,7 @@ class WriteBarriers:
         self._turn.on(turn_end.BARRIER_REPLIES, self.answer)
 
     def is_needed(self, level: Level, bucket: Bucket) -> bool:
-        """Returns whether updates at this level have a barrier while barriers are on. Those of a grouped bucket have none,
-        because even its SETs take the lease.
-        """
+        """Returns whether updates at this level need a barrier while barriers are on. Grouped buckets lease even their SETs."""
         if self._topology.spans_datacenters:
             return not bucket.grouped and (level.read_scope == LOCAL or level.is_default)
         return not bucket.grouped and (level.sloppy or level.repair)
@@ -129,10 +122,8 @@ class WriteBarriers:
             self._end_if_over(barrier)
 
     def _end_if_over(self, barrier: WriteBarrier) -> float:
-        """Ends a barrier and calls its waiters, if each owner has answered or has been silent for too long. Returns when to
-        check again, or infinity if the barrier has ended.
-
-        If an owner stays silent, timestamps alone decide whether its SETs come before or after the update (V5).
+        """Ends a barrier if each owner has answered or has been silent for too long, and returns when to check again. The stamps
+        alone then decide whether a silent owner's SETs come before or after the update (V5).
         """
         for owner in sorted(barrier.missing):
             if self._now.now_ms < (
@@ -154,11 +145,10 @@ class WriteBarriers:
         self._timer.wake()
 
     def _switch(self) -> float:
-        """Turns write barriers on or off, and returns when to check again.
+        """Turns barriers on or off, and returns when to check again.
 
-        Barriers are on if the cluster has several data centres, and while a node is down. They stay on for `update_lag_ms`
-        after all nodes are back. An update's timestamp lags that far behind the clock, so without a barrier the update could
-        lose to a write from the outage.
+        They are on with several data centres, while a node is down, and for `update_lag_ms` afterwards. An update's stamp lags
+        that far behind the clock, so without a barrier it could lose to a write from the outage.
         """
         topology = self._topology
         now_ms = self._now.now_ms
@@ -176,16 +166,14 @@ class WriteBarriers:
         self._turn.asked |= turn_end.BARRIER_REPLIES
 
     def answer(self) -> None:
-        """Answers each waiting barrier whose sender has acknowledged this node's earlier writes. It runs at the end of a
-        turn, when the turn's writes have been sent.
-        """
+        """Answers the barriers that need not wait any longer. It runs at the end of a turn, when the writes have been sent."""
         self.questions = [each for each in self.questions if not self._answer(each)]
         if self.questions:
             self._turn.next |= turn_end.BARRIER_REPLIES
 
     def _answer(self, question: _Question) -> bool:
-        """Answers another node's barrier if that node has acknowledged this node's earlier writes in the barrier's slots.
-        Returns True if it has answered, or if the barrier is so old that nobody waits for it.
+        """Answers a barrier if its node has acknowledged this node's earlier writes in its slots. Returns True if it has
+        answered, or if the barrier is so old that nobody waits for it.
         """
         question.last_id = question.last_id or self._peers.next_id()
         peer = question.link.peer

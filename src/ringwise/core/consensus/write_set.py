@@ -22,11 +22,7 @@ from ringwise.core.slices import PACED_AT_ONCE, paced_if_many
 
 
 class WriteSet:
-    """The changes that *steps* (updates, MULTIs or scripts) have made to the working copies of their keys.
-
-    The changes are first encoded for the Paxos accept, and then written as ordinary records. They are *chosen* once a
-    majority has accepted them. The methods may suspend their fiber, and may raise a Failure.
-    """
+    """The changes that steps have made to their working copies. The methods may wait, and may raise a Failure."""
 
     may_take_effect = False  # So a failure leaves the outcome unknown.
     is_writing = False  # The changes are chosen, or their write has begun.
@@ -44,9 +40,7 @@ class WriteSet:
         self.is_alike = True  # The other owners can store the chunk at once.
 
     def gather(self, used: list[UsedKey], is_agreed: bool) -> None:
-        """Collects the new records of these keys from their working copies. `is_agreed` says that the steps use Paxos. The
-        changes are then also encoded for the accept, into `self.chunk`.
-        """
+        """Collects the new records of these keys. If `is_agreed`, it also encodes the changes for the accept, into `chunk`."""
         reads = self._reads
         rows = []
         for key in paced_if_many(used):
@@ -75,11 +69,8 @@ class WriteSet:
         return key.slot, key.row_key, base, sent
 
     def is_admitted(self) -> bool:
-        """Returns True if this node could write the changes now. If the node is too busy, the call waits and then returns
-        False.
-
-        Raises a Failure if the write would be refused. The caller checks this before the accept, because accepted changes can
-        no longer be refused.
+        """Returns True if this node could write the changes now. If it is too busy, the call waits and returns False. Raises a
+        Failure if the write would be refused, which is no longer possible after the accept.
         """
         if not self._changed:
             return True
@@ -92,9 +83,7 @@ class WriteSet:
         return is_admitted
 
     def undecided(self) -> Undecided | None:
-        """Returns the first proposed change, or None if the steps have proposed nothing. If the accept or the write has
-        failed, an `Inquiry` looks for that change to learn whether the steps have taken effect.
-        """
+        """Returns the first proposed change, for which an `Inquiry` can look, or None if nothing was proposed."""
         if not self.proposed:
             return None
         key, after = self._changed[0]
@@ -105,9 +94,7 @@ class WriteSet:
         self.may_take_effect = True
 
     def store_chosen(self, stored_at: NodeId) -> None:
-        """Writes changes that a majority has accepted to W owners, without fallback nodes, and waits for that. `stored_at` is
-        an owner that has stored them already, or b"".
-        """
+        """Stores changes that a majority has accepted, as `store` does, but without fallback nodes."""
         reads = self._reads
         self.is_writing = True
         self.may_take_effect = bool(self.proposed or reads.pending)
@@ -121,10 +108,8 @@ class WriteSet:
         self.store(stored_at)
 
     def store(self, stored_at: NodeId) -> None:
-        """Writes the changes to W owners, and waits for that. `stored_at` is an owner that has them already, or b"".
-
-        If very many changes are chosen, they are written in portions. That is safe, because the owners keep the accepted
-        changes until all are stored.
+        """Writes the changes to W owners, and waits for that. `stored_at` is an owner that has them already, or b"". Very many
+        chosen changes are written in portions, which is safe because they stay pending until all are stored.
         """
         queue = self._queue
         left = self._afters
@@ -140,9 +125,7 @@ class WriteSet:
             stored_at = b""
 
     def _begin_writes(self, afters: Afters, stored_at: NodeId) -> bool:
-        """Begins the writes of these keys, and returns True. Returns False if it has had to wait instead, and has written
-        nothing.
-        """
+        """Begins the writes of these keys. Returns False if it has had to wait instead, and has written nothing."""
         keys = self._keys
         reads = self._reads
         queue = self._queue

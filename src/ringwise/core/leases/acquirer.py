@@ -44,10 +44,7 @@ CHOICE_MS = 1_000  # for so long, an owner in another data centre stays the near
 
 
 class Prepare(Struct, gc=False):
-    """Holds a Paxos prepare that is sent along with the request for a lease on a key, which saves a round trip (R12).
-
-    The lease keeps this object until the promised ballot is used for a proposal or withdrawn.
-    """
+    """A Paxos prepare that travels with the request for a lease (R12). The lease keeps it until it is used or withdrawn."""
 
     key: bytes  # The steps will use this key.
     row_key: bytes
@@ -65,15 +62,10 @@ _Choice: TypeAlias = tuple[Sequence[NodeId], bool, bool, bool]
 
 
 class Lease:
-    """Represents this node's lease on one key, or on a group of keys such as those with one hash tag. The lease lets this
-    node run *steps* (updates, MULTIs or scripts) on those keys while other nodes wait.
+    """This node's lease on one key or group. It is *held* when all chosen owners have granted it, and *confirmed* when it is
+    known to have lasted until its steps' write was stored. It can be acquired again after each release.
 
-    This node chooses a majority of the keys' owners, and asks them one after another for a *grant*. The lease is held when
-    all chosen owners have granted it. Each grant carries the checksum of that owner's record, so equal checksums can replace
-    a read of the key. After the steps have written their result, the lease is *confirmed* if it is known to have lasted until
-    that write was stored.
-
-    A lease can be acquired again after each release. Only code in this file changes its attributes.
+    Only code in this file changes its attributes.
     """
 
     # A Struct would take five times as long to set a field.
@@ -108,11 +100,7 @@ class Lease:
     def __init__(
         self, leases: Leases, then: Callable[[Lease, bool], None], me: NodeId, slot: int, row_key: bytes
     ) -> None:
-        """Creates a lease that is not held yet.
-
-        After each attempt to acquire the lease, `then` is called with the lease and with whether the attempt has succeeded.
-        After a failed attempt, the caller has to try again.
-        """
+        """`then` is called after each try to acquire the lease, with whether it has succeeded. If not, the caller tries again."""
         # hot path
         self._leases = leases
         self.then = then
@@ -128,9 +116,7 @@ class Lease:
     # -- for the granter on this node
 
     def granted(self, slot: int, row_key: bytes) -> None:
-        """Receives this node's own grant, for which the lease had to wait behind another leaseholder. Then asks the next
-        chosen owner.
-        """
+        """Takes this node's own grant, for which the lease has had to queue, and asks the next owner."""
         self.was_queued = True
         self._leases.go_on(self)
 
@@ -140,21 +126,14 @@ class Lease:
     # -- for its steps
 
     def note_arrival(self) -> None:
-        """Notes that another step has begun to wait for this lease.
-
-        The new step has to see all writes that were acknowledged before it arrived. If another owner has been asked already,
-        the checksum in that owner's grant may be older than such a write. In that case, the grants no longer replace a read
-        of the key.
+        """Notes that another step waits for this lease. If another owner has been asked already, its checksum may be older than a
+        write that the new step has to see. So the grants then no longer replace a read.
         """
         if None not in self.told and (self.told or (self.request is not None and self.request.id)):
             self.told += (None,)
 
     def forgo_grants(self) -> bool:
-        """Notes that the steps will run without asking the chosen owners for grants.
-
-        If the steps change nothing, the caller can instead ask those owners to compare checksums with this node. Returns
-        whether such a comparison would satisfy the read quorum of the lease's consistency level.
-        """
+        """Notes that the steps will run without grants. Returns whether a comparison at the chosen owners would be a read."""
         is_read = self.is_exact and not self.told
         self.told = (None,)
         self.request = None
@@ -162,16 +141,11 @@ class Lease:
 
     @property
     def has_no_grants(self) -> bool:
-        """Returns whether owners were chosen for the lease, but none of them was asked for a grant. That is the case when
-        steps run without grants because they are expected to change nothing.
-        """
+        """Whether owners were chosen but not asked, because the steps are expected to change nothing."""
         return bool(self.owners) and not self.asked
 
     def reuse(self, now_ms: float) -> None:
-        """Prepares the lease for further steps, when this node has kept it instead of releasing it.
-
-        Discards the checksums that came with the grants, because they are too old to replace a read.
-        """
+        """Prepares a kept lease for further steps. The checksums of its grants are too old to replace a read."""
         self.began_ms = now_ms
         self.told = (None,)
         self.barrier_stamp = 0
@@ -182,9 +156,7 @@ class Lease:
         self.tries = 0
 
     def compare(self, checksum: bytes | None) -> bool:
-        """Returns whether the grants of all other owners carried this checksum, and stores the result in `are_records_equal`.
-
-        An owner reports UNKNOWN instead of a checksum if the write of an earlier leaseholder may still arrive. If any
+        """Returns whether the grants of all other owners had this checksum, and stores that in `are_records_equal`. If any
         checksum is UNKNOWN, the result is False, and `is_doubted` is set.
         """
         # hot path
@@ -198,10 +170,7 @@ class Lease:
         self.barrier_stamp = stamp
 
     def take_ballot(self) -> bytes:
-        """Returns the Paxos ballot that the other owner has promised along with its grant, or b"" if there is none.
-
-        The caller becomes responsible for the ballot, so releasing the lease no longer withdraws it.
-        """
+        """Returns the ballot that was promised with the grant, or b"". Releasing the lease then no longer withdraws it."""
         prepare = self.prepare
         self.prepare = None
         return b"" if prepare is None else prepare.ballot
@@ -215,11 +184,8 @@ class Lease:
     # -- for the fence
 
     def note_acknowledgement(self, owner: NodeId, batch_id: int, term: int) -> None:
-        """Notes that `owner` has acknowledged the write with the request id `batch_id`.
-
-        If `owner` is the other node that granted the lease, and the write was sent after the request for the lease, this sets
-        `is_confirmed`. `term` is a counter that an owner raises whenever one of its grants to another node ends without a
-        release. So the lease is confirmed if `term` still has the value that came with the grant.
+        """Notes that `owner` has acknowledged the write `batch_id`. That confirms the lease if this is the granting owner, the
+        write was sent after the request for the lease, and the owner's `term` is still that of its grant.
         """
         # hot path
         if self.is_confirmed is None:
@@ -245,18 +211,12 @@ class Lease:
             then()
 
     def is_safe(self) -> bool:
-        """Returns whether the lease is already known to have lasted until its steps' write was stored. If not, the owners
-        have to be asked to confirm the lease (fence.py).
-        """
+        """Returns whether the lease is known to have lasted until its write was stored, so that it needs no fence."""
         return (self.is_confirmed or len(self.owners) == 1) and not self.has_lapsed
 
 
 class _Request(Request):
-    """Collects what this node sends to one owner at the end of the current iteration of the event loop.
-
-    That includes requests for leases, releases of leases, and notices that the changes of a Paxos ballot are stored on a
-    majority.
-    """
+    """The requests, releases and settled ballots that this node sends to one owner at the end of the turn."""
 
     __slots__ = ("id", "peer", "prepares", "released", "settled", "slots", "started_ms", "withdrawn")
 
@@ -275,18 +235,12 @@ class _Request(Request):
         return list(self.slots)
 
     def answer(self, link: Link, message: Answer) -> None:
-        """Ignores the owner's answer, because `Leases.receive` handles all grants of leases. A grant may come long after the
-        first answer, when this object is no longer tracked.
-        """
+        """Does nothing. `Leases.receive` takes the grants, because they may come long after the first answer."""
         return
 
 
 def _fewest(me: NodeId, others: list[NodeId], are_enough: Callable[[Collection[NodeId]], bool]) -> list[NodeId]:
-    """Returns a list of owners that satisfies `are_enough` and has no needless owner. Returns an empty list if even all
-    owners together are not enough.
-
-    The list begins with `me`. The further owners come from `others`, where earlier ones are preferred.
-    """
+    """Returns `me` and as few of `others` as are enough, preferring earlier ones. Returns an empty list if all are too few."""
     chosen = [me]
     for owner in others:
         if not are_enough(chosen):
@@ -300,15 +254,7 @@ def _fewest(me: NodeId, others: list[NodeId], are_enough: Callable[[Collection[N
 
 
 class Leases:
-    """Acquires, renews and releases the leases of this node.
-
-    A lease lets one node at a time update a key or a group of keys. This node asks a majority of the owners, one after
-    another, to *grant* the lease. A lease is *pending* until all of those have granted it. An owner queues the request while
-    another node holds the lease.
-
-    Messages to each owner are collected, and sent at the end of the *turn*, which is one iteration of the event loop. A
-    request may carry a Paxos prepare, to save a round trip. A *level* is a consistency level, which sets R and W.
-    """
+    """Acquires, renews and releases the leases of this node. A lease is *pending* until all chosen owners have granted it."""
 
     def __init__(self, shared: SharedState, granter: Granter) -> None:
         self._peers = shared.peers
@@ -337,11 +283,10 @@ class Leases:
         self._turn.on(turn_end.LEASES, self.seal)
 
     def acquire(self, lease: Lease, level: Level, only_chooses: bool = False, prepare: Prepare | None = None) -> None:
-        """Asks a majority of the owners for the lease. Calls `lease.then` with the outcome, now or in a later turn.
+        """Asks a majority of the owners for the lease, with `prepare` if that is possible. Calls `lease.then`, now or later.
 
-        If the level reads less than a majority, or no majority is up, no owner is asked, and the lease counts as held without
-        grants. With `only_chooses`, this method only picks the owners. It then asks nobody, and does not call `lease.then`.
-        `prepare` is sent with the request if the cluster and the level allow that.
+        If the level reads less than a majority, or none is up, no owner is asked, and the lease counts as held. With
+        `only_chooses`, this only picks the owners. It then asks nobody, and does not call `lease.then`.
         """
         # hot path
         topology = self._topology
@@ -368,11 +313,8 @@ class Leases:
     def voters(
         self, number: int, level: Level, avoided: Mapping[NodeId, int], unable: Container[NodeId]
     ) -> tuple[NodeId, ...]:
-        """Returns the other owners whose votes a transaction should ask for (R17). Together with this node, they form a
-        majority and satisfy R and W. Raises QuorumNotReached if too few owners are up.
-
-        `number` identifies the set of owners in the topology. `avoided` gives owners a penalty, and those with a lower
-        penalty are preferred. Owners in `unable` are never chosen.
+        """Returns the other owners in the set `number` with which this node is a majority and satisfies R and W (R17). Those with
+        a lower penalty in `avoided` are preferred, and those in `unable` never chosen. Raises QuorumNotReached if too few are up.
         """
         # hot path
         if self._checked_ms != self._now.now_ms or self._checked_epoch != self._topology.epoch:
@@ -416,14 +358,8 @@ class Leases:
             self._choices = {}
 
     def _choose(self, number: int, level: Level, is_lease: bool = True) -> _Choice:
-        """Chooses which owners to ask for leases at this level. `number` identifies the set of owners in the topology.
-
-        Returns the chosen owners and three booleans. The first says whether the checksums in their grants can replace a read.
-        The second says whether the level both reads and writes a majority. The third says whether a Paxos prepare may be sent
-        with the request.
-
-        No owner is chosen if the level reads less than a majority, or if no majority is up. The result is cached, unless no
-        majority is up.
+        """Chooses the owners in the set `number` to ask for leases at this level. It chooses none if the level reads less than a
+        majority, or if no majority is up. Except in that last case, the choice is cached.
         """
         replicas = self._topology.in_scope(number, level.read_scope)
         need = replicas.needed(level.r)
@@ -468,10 +404,7 @@ class Leases:
         lease.then(lease, True)
 
     def _new_request(self, owner: NodeId) -> _Request:
-        """Starts and returns a new message to an owner, which collects requests and releases until the end of the turn.
-
-        If this turn already has a message for that owner, that message is full, and is sent first.
-        """
+        """Starts a new message to an owner. If this turn already has one, that is full, and is sent first."""
         if owner in self.open:
             self._send(self.open[owner])
         request = self.open[owner] = _Request(owner)
@@ -479,10 +412,8 @@ class Leases:
         return request
 
     def release(self, lease: Lease, written: bytes = b"") -> None:
-        """Releases a lease at all owners that were asked for it. If a Paxos prepare was sent with the request and its ballot
-        was not used, withdraws the ballot.
-
-        `written` is the checksum of the record that this node has written to W owners under the lease, or b"".
+        """Releases a lease at all owners that were asked for it, and withdraws an unused ballot. `written` is the checksum of the
+        record that this node has written to W owners under the lease, or b"".
         """
         # hot path
         asked = lease.asked
@@ -510,11 +441,7 @@ class Leases:
                 request.released[row_key] = written
 
     def tell_settled(self, step: SettledStep, owners: Sequence[NodeId]) -> None:
-        """Queues a notice for the other `owners` that a majority has stored the changes of the Paxos ballot in `step`. Those
-        owners can then drop the proposal that they have accepted.
-
-        The notice is sent just before the releases of this turn.
-        """
+        """Tells the other `owners` that the step is settled, just before the releases of this turn."""
         # hot path
         for owner in owners:
             if owner != self._me:
@@ -539,11 +466,7 @@ class Leases:
             self._send(request)
 
     def _send(self, request: _Request) -> None:
-        """Sends an owner what `request` has collected: notices of finished Paxos ballots, releases, and requests for leases.
-
-        A message that cannot be sent is treated as lost in the network. Its requests for leases then time out, and are made
-        again.
-        """
+        """Sends what `request` has collected. If that is impossible, its requests for leases time out, and are made again."""
         peers = self._peers
         link = self._peers.links.get(request.peer)
         if request.settled and link is not None and (request.released or (peers.is_up(link.peer) and link.ready())):
@@ -580,11 +503,8 @@ class Leases:
         return AcquireLease(*head, ballot, compared, request.withdrawn, synced, receipts)
 
     def receive(self, link: Link, message: Granted) -> None:
-        """Handles an owner's answer to a request for leases. For each granted lease, it notes the checksum of the owner's
-        record and any Paxos promise, and then asks the next chosen owner.
-
-        If the owner has refused because its topology is outdated, the owner is sent the current topology, and the leases are
-        asked for again.
+        """Notes the checksums and promises in an owner's grants, and asks the next owner of each lease. If the owner's topology
+        is outdated, it gets the present one, and the leases are asked for again.
         """
         # hot path
         self._peers.answered(link.peer, message.id)
@@ -618,11 +538,8 @@ class Leases:
             )
 
     def paused(self) -> None:
-        """Handles the end of a pause of this process. Sets `has_lapsed` on each pending lease that has not been renewed for
-        longer than the request timeout.
-
-        The owners have let the grants of such a lease expire. So a client could not be told whether a write under that lease
-        has succeeded.
+        """After a pause of this process, marks as lapsed each pending lease whose grants have expired meanwhile. A client could
+        not be told whether a write under such a lease has succeeded.
         """
         for lease in self._wanted.values():
             lease.has_lapsed |= self._now.now_ms - lease.renewed_ms > self._peers.timeout_ms
@@ -636,10 +553,8 @@ class Leases:
         self._begin_again([each for each in leases if change.ended or changed[each.slot] > each.epoch])
 
     def _check_owner(self, request: _Request) -> float:
-        """Cancels the pending leases in `request` if the asked owner has been silent for too long, so that they are asked for
-        again. Returns when to check the request next, or infinity.
-
-        The silence that a lease tolerates doubles each time that the lease is cancelled in this way.
+        """Has the pending leases in `request` begin again if the owner has been silent for too long, and returns when to check
+        next. The silence that a lease tolerates doubles each time.
         """
         now_ms = self._now.now_ms
         hedge_ms = self._peers.hedge_ms([request.peer])
@@ -656,14 +571,11 @@ class Leases:
         return now_ms + min(self._peers.timeout_ms, hedge_ms * (1 << min(each.tries for each in leases)) - silent_ms)
 
     def _renew_old(self) -> float:
-        """Renews or restarts each lease that has been pending for half a request timeout, before the grants that it already
-        has expire. Returns the time at which to call it again, or infinity.
+        """Renews each lease that has been queued for half a request timeout, before its grants expire. One that has lost a grant,
+        or whose owner is silent, begins again instead. Returns when to run next.
 
-        A lease that waits in an owner's queue is renewed, and keeps its place there. A lease is restarted if it has lost a
-        grant, or if the asked owner is silent.
-
-        An overloaded node lengthens its own timeouts (B3). The longer timeout applies here only to a lease that no other node
-        has granted yet, because other nodes do not wait longer.
+        An overloaded node lengthens its own timeouts (B3). Here that applies only to a lease that no other node has granted yet,
+        because other nodes do not wait longer.
         """
         now_ms = self._now.now_ms
         half_ms = self._config.request_timeout_ms / 2
@@ -688,11 +600,8 @@ class Leases:
         return due_ms if self._wanted else inf
 
     def _ask_again(self, lease: Lease) -> None:
-        """Repeats the request to the owner that a pending lease waits for, in case that owner's grant was lost. The lease
-        keeps its place in that owner's queue. Also renews the grants that the lease already has.
-
-        The awaited owner gets no renewal. It may still hold a grant from before this node's restart, and a renewal would keep
-        that old grant from expiring.
+        """Repeats the request to the awaited owner, in case its grant was lost, and renews the earlier grants. The lease keeps
+        its place in the queue. The awaited owner gets no renewal, which could prolong a grant from before this node's restart.
         """
         lease.asked -= lease.request is not None
         self.renew(lease)

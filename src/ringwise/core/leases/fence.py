@@ -29,9 +29,7 @@ Then: TypeAlias = Callable[[Failure | None], None]
 
 
 class _Write(NamedTuple):
-    """Holds a write that W owners have stored, while this node waits to learn whether its lease on the key has lasted that
-    long.
-    """
+    """A write that W owners have stored, and whose lease is not confirmed yet."""
 
     lease: Lease
     checksum: bytes
@@ -40,12 +38,7 @@ class _Write(NamedTuple):
 
 
 class Fences:
-    """Checks whether this node still held its lease on a key when its write under that lease was stored (R11).
-
-    A lease lets one node at a time update a key, and is granted by a majority of the key's owners. If the lease was lost
-    early, another node may have updated the key at the same time. The client must then not be told that the write has
-    succeeded.
-    """
+    """Checks that this node's leases have lasted until their writes were stored."""
 
     def __init__(self, shared: SharedState, polls: Polls, local: Granter) -> None:
         self._peers = shared.peers
@@ -56,10 +49,8 @@ class Fences:
         self._deadlines = shared.timers.watch(self._awaiting, shared.config.hedge_ms, self._check_granter)
 
     def check(self, lease: Lease, checksum: bytes, then: Then) -> None:
-        """Finds out whether the lease has lasted until W owners stored the write with this checksum.
-
-        Calls `then`, now or later. The argument is None if the lease has lasted, and otherwise the Failure to report to the
-        client.
+        """Calls `then`, now or later, with None if the lease has lasted until W owners stored the write with this checksum, and
+        otherwise with the Failure for the client.
         """
         # hot path
         if lease.is_safe():
@@ -72,12 +63,7 @@ class Fences:
             _Question(self._polls, lease, self._local, checksum, then)
 
     def _check_granter(self, write: _Write) -> float:
-        """Checks whether the owner that granted the lease is overdue with its acknowledgement of the write. Returns when to
-        check next, or infinity.
-
-        That acknowledgement would show whether the lease has lasted. If it is overdue, this node stops waiting, and asks the
-        owners directly.
-        """
+        """Stops waiting if the granting owner's acknowledgement is overdue, so that all are asked. Returns when to check next."""
         if self._now.now_ms < (due_ms := write.stored_ms + self._peers.hedge_ms(write.lease.owners)):
             return due_ms
         write.lease.give_up_granter()

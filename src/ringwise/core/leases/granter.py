@@ -46,9 +46,7 @@ BULK_ID = 2**63
 
 
 class Votes(Protocol):
-    """Declares the methods of this node's Paxos acceptor that `Granter` calls when it grants leases on keys
-    (consensus/acceptor.py).
-    """
+    """What the granter needs of this node's Paxos acceptor (consensus/acceptor.py)."""
 
     def new_ballot(self) -> bytes: ...
     def promise_with_grant(self, name: bytes, slot: int, ballot: bytes, row_key: bytes, is_synced: bool) -> bool: ...
@@ -57,10 +55,7 @@ class Votes(Protocol):
 
 
 class Asker(Protocol):
-    """Stands for a coordinator's request to an owner for leases on keys. The coordinator may be this node or another one.
-
-    A lease lets one node at a time update a key. While another node holds the lease, the asker waits in the key's queue.
-    """
+    """A request for leases, of this node or of another one."""
 
     peer: NodeId
     id: int
@@ -95,15 +90,11 @@ class _Remote:
 
 
 class Granter:
-    """Grants the leases of the keys that this node owns, and queues the coordinators (*askers*) that wait for them.
+    """Grants the leases of the keys that this node owns. A lease's *name* is the row key of its key or group.
 
-    A lease lets one node at a time update a key or a *group*, such as the keys with one hash tag. A lease's *name* is the row
-    key of that key or group. A transaction over several groups holds its leases through a *participant*, which acts for it on
-    this node.
-
-    A plain SET needs no lease, so the granter also remembers the SETs that arrive while their key is leased. The granter's
-    *term* is a counter that rises whenever a grant to another node ends without a release. Grants and acknowledgements of
-    writes carry the term, so two equal terms show a leaseholder that its lease has lasted.
+    The granter also remembers the plain SETs that arrive while their key is leased. Its *term* is a counter that rises whenever a
+    grant to another node ends without a release. Grants and acknowledgements of writes carry the term, so two equal terms show a
+    leaseholder that its lease has lasted.
     """
 
     votes: Votes
@@ -169,9 +160,7 @@ class Granter:
         return record if at_ms >= since_ms else b""
 
     def has_held_since_set(self, peer: NodeId, row_key: bytes) -> bool:
-        """Returns whether `peer` holds the key's lease, and already held it when the remembered plain SET of the key arrived.
-        The key must be in `with_sets`.
-        """
+        """Returns whether `peer` has held the lease since the plain SET of a key in `with_sets` arrived."""
         leaseholder = self._leaseholders.get(group_row(row_key))
         return leaseholder is not None and leaseholder[0].peer == peer and leaseholder[0] is self._sets[row_key][2]
 
@@ -189,11 +178,8 @@ class Granter:
         self.after_leaseholder(row_key, lambda: then() if name == self._lapsing else None)
 
     def when_wanted(self, peer: NodeId, slot: int, name: bytes, then: Callable[[], None]) -> None:
-        """Calls `then` as soon as somebody other than `peer` wants the lease `name`. Calls it at once if somebody is waiting
-        already, or if `peer` does not hold the lease.
-
-        This is for a bucket whose keys all form one group, in `slot`. A node keeps the lease of such a bucket between its
-        updates, until the lease is wanted (R12).
+        """Calls `then` as soon as somebody else wants the lease that `peer` keeps on a grouped bucket (R12). It does so at once
+        if somebody is waiting already, or if `peer` does not hold the lease.
         """
         if self.may_keep(peer, name):
             self._kept[slot] = then
@@ -210,27 +196,20 @@ class Granter:
         )
 
     def _want(self, slot: int) -> None:
-        """Reports that somebody wants a lease in this slot, by calling the callback that `when_wanted` has registered for the
-        slot, if any.
-        """
+        """Calls what `when_wanted` has registered for this slot, if anything."""
         if slot in self._kept:
             self._kept.pop(slot)()
 
     def has_older(self) -> bool:
-        """Returns whether any lease here was granted before the owners of its slot last changed. A new owner must not copy
-        keys until such leases have ended, because their holders may still write (T4).
+        """Returns whether a lease here is from before its slot last moved. Its holder may still write, so a new owner must not
+        copy keys yet (T4).
         """
         changed = self._topology.changed
         return any(asker.epoch < changed[slot] for asker, slot, _ in self._leaseholders.values())
 
     def checksum(self, row_key: bytes, record: bytes | None) -> bytes | None:
-        """Returns the value that a grant carries to describe this node's `record` of a key. That is usually the record's
-        checksum.
-
-        The value is None if the record is not in memory, and UNKNOWN if the record may lack the last update. Three further
-        values tell the leaseholder that it cannot simply update the key. IS_LINEARIZABLE means that the key needs Paxos.
-        IN_GROUP means that a Paxos round may be unfinished on the group of this name. EVICTED means that this node has
-        evicted the record, and another owner has missed its last write.
+        """Returns what a grant tells of this node's `record`: usually its checksum, None if it is not in memory, UNKNOWN if it
+        may lack the last update, or else IS_LINEARIZABLE, IN_GROUP or EVICTED.
         """
         if record and is_linearizable(record):
             return IS_LINEARIZABLE
@@ -244,11 +223,8 @@ class Granter:
         return UNKNOWN if row_key in self._doubted else record[CHECKSUM]
 
     def acquire(self, asker: Asker, slot: int, row_key: bytes) -> bool:
-        """Grants the lease of a key to the asker if the lease is free, and returns whether it was granted. If another node or
-        a transaction holds the lease, the asker joins the key's queue.
-
-        If the asker's own node holds the lease through an earlier request, the asker takes the lease over. If that node holds
-        it through a later request, the asker is ignored.
+        """Grants a free lease to the asker, or queues the asker, and returns whether it was granted. If the asker's own node
+        holds the lease, the later of the two requests gets it.
         """
         # hot path
         if row_key in self._leaseholders:
@@ -266,11 +242,10 @@ class Granter:
         return True
 
     def release(self, peer: NodeId, upto: int, row_key: bytes, written: bytes) -> None:
-        """Ends the lease that `peer` holds on a key, or removes `peer` from the key's queue. Does nothing if `peer` has asked
-        for the lease with a request id above `upto`.
+        """Ends the lease of `peer` on a key, or removes `peer` from its queue, unless the id of its request is above `upto`.
 
         `written` is the checksum of the record that `peer` has written, or b"". If this node's record differs, that write may
-        still be on its way. Later grants then carry UNKNOWN in place of the checksum of this node's record.
+        still be on its way, so later grants tell UNKNOWN.
         """
         # hot path
         leaseholder = self._leaseholders.get(row_key)
@@ -325,9 +300,7 @@ class Granter:
                     del leaseholders[name]
 
     def _end(self, row_key: bytes) -> None:
-        """Ends the present lease of a key, runs the callbacks that wait for that, and grants the lease to the first in its
-        queue.
-        """
+        """Ends the present lease of a key, runs the callbacks that wait for that, and grants it to the first in its queue."""
         _, slot, _ = self._leaseholders.pop(row_key)
         for then in self._between.pop(row_key, ()):
             then()
@@ -338,11 +311,8 @@ class Granter:
             asker.granted(slot, row_key)
 
     def receive(self, link: Link, message: AcquireLease) -> None:
-        """Handles a coordinator's releases and requests for leases, and answers at once with grants of the leases that are
-        free.
-
-        The other leases are granted by later messages. The answer does not wait for them, so that the coordinator does not
-        mistake contention for a slow peer.
+        """Takes a coordinator's releases and requests, and at once grants the leases that are free. The others are granted by
+        later messages, so that the coordinator does not mistake contention for a slow peer.
         """
         # hot path
         if message.stamp > self._clock.last:
@@ -381,11 +351,8 @@ class Granter:
         self._grant(asker, Granted(message.id, checksums, refused, self._clock.last, self.term, {}))
 
     def _grant(self, asker: _Remote, grants: Granted) -> None:
-        """Sends `grants` to another node. If that node has sent Paxos prepares with its request, adds the promises that this
-        owner can give at once.
-
-        A promise is sent only after it is written to the commit log. For a linearizable operation, and in sync mode `batch`,
-        the log must also be synced to disk first.
+        """Sends `grants` to another node, with the promises that this owner can give at once. A promise waits for the commit log.
+        For a linearizable step, and in sync mode `batch`, it also waits for the disk.
         """
         # hot path
         synced: Granted | None = None  # the other grants do not wait for the disk
@@ -422,9 +389,7 @@ class Granter:
         self._peers.post(link, encode(structs.replace(grants, promised={}) if self._store.failed else grants))
 
     def tell(self, asker: _Remote, slot: int, row_key: bytes) -> None:
-        """Queues a grant for another node. The grant is sent at the end of this iteration of the event loop. If the key's
-        record is only on disk, the grant waits until the record is loaded (B4).
-        """
+        """Sends another node a grant at the end of this turn, or when the key's record has been loaded from the disk (B4)."""
         self._untold.setdefault(asker, {})[row_key] = slot
         self._turn.asked |= turn_end.GRANTS
 
@@ -443,9 +408,7 @@ class Granter:
                 self._tell_now(asker, checksums)
 
     def _tell_now(self, asker: _Remote, checksums: dict[bytes, bytes], _error: object = None) -> None:
-        """Sends the asker grants for the row keys in `checksums`, each with the checksum of this node's record.
-
-        If the asker has lost one of these leases meanwhile, the message carries the term 0. No acknowledgement of a write has
+        """Sends the asker these grants. If it has lost one of the leases meanwhile, they carry the term 0. No acknowledgement has
         that term, so the asker cannot wrongly conclude that its leases have lasted.
         """
         holds_all = all(
@@ -465,12 +428,8 @@ class Granter:
         return not has_lapsed
 
     def confirm_lease(self, peer: NodeId, question: ConfirmLease) -> bool:
-        """Returns whether this owner can confirm the write that `peer` has made under a lease. A confirmation promises that
-        no other update of the key succeeds without seeing that write.
-
-        This owner confirms if `peer` still holds the lease, and then renews the lease. It also confirms if its own record is
-        exactly the written one. In that case, it ends the lease of any other leaseholder, because that leaseholder may have
-        read the key before the write.
+        """Returns whether this owner confirms the write of `peer`, in one of the two ways of fence.py. That promises that no
+        other update of the key succeeds without seeing the write.
         """
         if self.renew(peer, question.row_key):
             return True
@@ -482,11 +441,7 @@ class Granter:
         return True
 
     def answer_confirmation(self, link: Link, message: ConfirmLease) -> None:
-        """Answers a coordinator that asks whether its lease has lasted until its write was stored. A message without the
-        checksum of a write only renews the lease, and gets no answer.
-
-        If the answer depends on a record that is not in memory, it waits for the disk.
-        """
+        """Answers a fence, after loading the record if need be. A message without a checksum only renews, and gets no answer."""
 
         def answer(confirms: bool) -> None:
             self._peers.post(link, encode(ConfirmReply(message.id, confirms)))
@@ -503,9 +458,7 @@ class Granter:
         return self._store.find(question.slot, question.row_key) is not None
 
     def note_lapse(self, asker: _Remote) -> None:
-        """Notes that another node has lost a grant without releasing it. Raises the term, so that later acknowledgements of
-        writes no longer show that any earlier grant has lasted.
-        """
+        """Raises the term, because another node has lost a grant without releasing it."""
         self.term += 1
         last = self._lapsed.get(asker.peer)
         if last is None or last.link is not asker.link or last.id < asker.id:
@@ -517,10 +470,8 @@ class Granter:
         self._end_early([item for item in self._leaseholders.items() if item[1][0].peer == peer])
 
     def _expire(self) -> float:
-        """Ends the leases that were not renewed within the request timeout. Returns the time at which to call it again.
-
-        After the same timeout, it forgets remembered plain SETs, and stops expecting the writes of former leaseholders. Since
-        the timeout is always the same, nothing that is added later expires before the returned time.
+        """Ends the leases that were not renewed within the request timeout, and forgets SETs and doubts of that age. Returns when
+        to run next. The timeout is always the same, so nothing that is added later expires before then.
         """
         late_ms = self._now.now_ms - self._peers.timeout_ms
         if self._leaseholders:
@@ -541,10 +492,8 @@ class Granter:
         return min(times_ms) + self._peers.timeout_ms
 
     def _end_early(self, held: list[tuple[bytes, tuple[Asker, int, float]]]) -> None:
-        """Ends these leases without a release, and tells their holders.
-
-        The write of a former holder may still arrive, so later grants of those keys carry UNKNOWN in place of a checksum.
-        That does not apply if the holder was a transaction, which writes only what Paxos has chosen.
+        """Ends these leases without a release, and tells their holders. The write of such a holder may still arrive, so later
+        grants tell UNKNOWN.
         """
         for row_key, leaseholder in held:
             if self._leaseholders.get(row_key) is leaseholder:

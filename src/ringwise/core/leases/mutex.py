@@ -27,11 +27,7 @@ Start: TypeAlias = Callable[[Callable[[], None]], None]
 
 
 class Mutexes:
-    """The commands of this node that wait for a mutex, or hold one.
-
-    A mutex is a lease on a name that is derived from a key. It lets commands that make several updates, such as two RENAMEs
-    of one source, exclude each other. The key itself can still be updated meanwhile.
-    """
+    """The commands of this node that wait for a mutex, or hold one."""
 
     def __init__(self, me: NodeId, leases: Leases, timers: Timers, timeout_ms: float) -> None:
         self.me = me
@@ -42,9 +38,7 @@ class Mutexes:
         self._renewals = timers.watch(self.queues, self._renewal_ms, self._renew)
 
     def enter(self, key: bytes, level: Level, bucket: Bucket, start: Start) -> None:
-        """Queues a command for the mutex of a key, and calls `start` as soon as the command holds the mutex, which may be at
-        once. `start` gets the function that releases the mutex.
-        """
+        """Queues a command for the mutex of a key, and calls `start` when the command holds it, which may be at once."""
         name = bucket.row_key(b"", key)  # no key is empty
         if name in self.queues:
             self.queues[name].waiting.append((level, start))
@@ -95,9 +89,7 @@ class _Queue:
         self._ended = 0  # the number of commands that have ended, and after which `begin` has not run yet
 
     def begin(self) -> None:
-        """Requests the mutex's lease on behalf of the first waiting command. If no command waits, it removes this queue from
-        the node's table of queues.
-        """
+        """Requests the lease for the first waiting command, or removes this queue if none waits."""
         assert self._state is not _State.HELD, "only its command ends a mutex"
         if self.waiting:
             self._state = _State.ACQUIRING

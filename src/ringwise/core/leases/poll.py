@@ -23,7 +23,7 @@ SHARED_BYTES_MAX = 2_000  # A larger question gets a frame of its own.
 
 
 class Polls:
-    """The undecided polls of a node. A *poll* asks the owners of a slot one question, and is won when a majority says yes."""
+    """The undecided polls of a node."""
 
     def __init__(self, shared: SharedState) -> None:
         self._peers = shared.peers
@@ -40,11 +40,7 @@ class Polls:
         self._turn.on(turn_end.STEP_QUESTIONS, self._send)
 
     def ask(self, owner: NodeId, poll: Poll) -> bool:
-        """Sends a poll's question to an owner, and returns False if it cannot be sent.
-
-        A small Paxos prepare or accept waits until the end of this iteration of the event loop, so that several questions can
-        share one message.
-        """
+        """Sends a poll's question, and returns False if that is impossible. A small one waits for the others of its turn."""
         # hot path
         if poll.shared is None or len(poll.frame) > SHARED_BYTES_MAX:
             return self._peers.ask(owner, poll, poll.frame)
@@ -97,9 +93,8 @@ class _SharedFrame(Request):
 
 
 class Poll(Request):
-    """One question to the owners of a slot. The poll is won when a majority says yes.
-
-    A subclass sets `frame` to the encoded question, calls `ask`, passes each answer to `note`, and gets the result in `end`.
+    """One question to the owners of a slot. A subclass sets `frame` to the encoded question, calls `ask`, passes each answer to
+    `note`, and gets the result in `end`.
     """
 
     frame = b""
@@ -130,9 +125,7 @@ class Poll(Request):
         del self._polls.open[self]
 
     def ask(self, owners: Iterable[NodeId], even_late: bool = False) -> None:
-        """Sends the question to those of the owners that were not asked yet. It skips owners that seem down, unless
-        `even_late`.
-        """
+        """Sends the question to those of the owners that were not asked yet, but to one that seems down only if `even_late`."""
         peers = self._peers
         for owner in owners:
             is_new = not (owner in self.awaited or owner in self.answers or owner == peers.me)
@@ -156,9 +149,7 @@ class Poll(Request):
             self._count()
 
     def _count(self, is_late: bool = False) -> None:
-        """Ends the poll if it is won or lost. Before it gives up, it asks the remaining owners, unless the poll has timed out
-        (`is_late`).
-        """
+        """Ends the poll if it is won or lost. Before it gives up, it asks the remaining owners, unless it `is_late`."""
         if self not in self._polls.open:
             return
         agreed = self.agreed

@@ -44,11 +44,7 @@ class StepBatch:
 
 
 class StepBatches:
-    """Collects this node's transactions into batches that commit together, and orders the batches that write the same group.
-
-    A *group* is a set of keys that are locked together, such as those with one hash tag. A batch is *open* while further
-    transactions may join it. The function `later` calls its argument after the present work.
-    """
+    """Collects this node's transactions into batches, and orders the batches that write the same group."""
 
     def __init__(self, later: Callable[[Work], None], timers: Timers, now: TurnClock) -> None:
         self._later = later
@@ -62,15 +58,11 @@ class StepBatches:
     def enter(
         self, member: object, size: int, kind: Hashable | None, names: list[bytes], likeness: Hashable | None = None
     ) -> StepBatch:
-        """Adds the transaction `member` to a batch, and returns the batch. `names` names the groups that the transaction
-        writes.
+        """Adds the transaction `member`, which writes the groups `names`, to a batch, and returns the batch.
 
-        The transaction joins an open batch of the same `kind` that writes one of these groups, and has room for `size` more
-        commands or keys. `likeness` is a label that similar transactions share, such as the calls of one script. If no batch
-        writes its groups, the transaction may also join a batch with the same label that has not started yet.
-
-        Otherwise the transaction begins a new batch. The call then waits until the earlier batches on these groups have
-        finished, and the caller has to close the new batch afterwards.
+        It joins an open batch of the same `kind` that writes one of these groups, and has room for `size` more commands or keys.
+        If no batch writes its groups, it may join one with the same `likeness`, such as the calls of one script. Otherwise it
+        begins a new batch, which the caller has to close, and waits for the earlier batches on these groups.
         """
         ahead = dict.fromkeys(filter(None, map(self.last.get, names)))
         batch = next((each for each in ahead if each.takes(kind, size)), None)

@@ -38,10 +38,7 @@ class Group(Struct, eq=False):
 
 
 def store_changes(shared: SharedState, writer: Writer, changes: Sequence[Change]) -> None:
-    """Writes the changes of a committed transaction to W owners each, and waits for the acknowledgements.
-
-    Raises a Failure unless all changes are stored.
-    """
+    """Writes the changes of a committed transaction to W owners each, and waits. Raises a Failure unless all are stored."""
     # hot path
     find = shared.store.find
     loader = shared.loader
@@ -61,11 +58,8 @@ def store_changes(shared: SharedState, writer: Writer, changes: Sequence[Change]
 
 
 class UsedSet:
-    """The groups that a transaction has used on this node, divided into those to lock and those only to check for changes.
-
-    A *group* is a set of keys that are locked together, such as those with one hash tag. The *run* is the execution of the
-    transaction's commands, which comes before the commit. `expiry_ms` is the earliest expiry of the keys that the run has
-    found alive. The methods may pause to let other work run, and may raise PageUnreadable.
+    """The groups that a participant has used, divided into those to lock and those only to check for changes. The methods may
+    wait, and may raise PageUnreadable.
     """
 
     def __init__(self, copies: OwnCopies, level: Level, keys: LeasedKeys, writer: Writer) -> None:
@@ -79,14 +73,11 @@ class UsedSet:
         self._with_expired: set[bytes] = set()  # the row keys of the records with something expired
 
     def gather(self, intent_row: Row, keeps_changes: bool) -> None:
-        """Sorts the groups that the transaction has used into `to_lock` and `to_check`.
+        """Sorts the used groups into `to_lock` and `to_check`. Each group to lock gets an intent that begins with `intent_row`.
+        Without `keeps_changes`, the transaction's changes are discarded.
 
-        Each group to lock gets an *intent*: its encoded changes, which the owners hold until the transaction is decided.
-        `intent_row` is the first entry of each intent. If `keeps_changes` is false, the transaction's changes are discarded.
-
-        A group is locked if it has a change to keep, or an expired key. A former holder of the key's lease may have extended
-        the key's time to live, and that write could still take effect. The Paxos round of the lock rules this out, so an
-        expired key needs the lock even if it was only read.
+        A group with an expired key is locked even if it was only read. An earlier leaseholder may have extended the key's time to
+        live, and only a ballot keeps that write from taking effect.
         """
         # hot path
         copies = self._copies
@@ -127,10 +118,8 @@ class UsedSet:
         return intent
 
     def _has_expired(self, record: bytes) -> bool:
-        """Returns whether the record or one of its hash fields had expired at the time of the run.
-
-        It also lowers `expiry_ms` to the record's next expiry. A linearizable record is ignored, because it expires only by a
-        write that its owners agree on, which is detected like any other change (R7).
+        """Returns whether the record or one of its fields had expired at the time of the run, and lowers `expiry_ms` to its next
+        expiry. A linearizable record is ignored, because it expires only by a step, like any other change (R7).
         """
         # hot path
         if (life := lifetime(record)) is FOR_EVER or is_linearizable(record):
@@ -142,11 +131,10 @@ class UsedSet:
         return first_ms <= wall_ms
 
     def check_fields(self, now_ms: int) -> None:
-        """Raises Expired if a change of the transaction would bring back a hash field that has expired between the run and
-        `now_ms`.
+        """Raises Expired if a change would bring back a hash field that has expired between the run and `now_ms`.
 
-        Only the hashes that already had an expired field at the time of the run are checked. A record tells only the earliest
-        expiry of its fields, so `expiry_ms` covers all other hashes, but not these.
+        A record tells only its earliest expiry. So `expiry_ms` covers all hashes but those that already had an expired field, and
+        only these are checked.
         """
         then_ms = self._copies.wall_ms
         for group in paced_if_many(self.to_lock.values()) if self._with_expired and now_ms > then_ms else ():

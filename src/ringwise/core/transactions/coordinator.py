@@ -2,7 +2,7 @@
 
     run ─▶ prepare: the participants lock what was written, and then check what was read ─▶ the decision ─▶ they store changes
 
-Each phase is one order to each leaseholder (participant.py). A large copy is placed before the decision, which then follows
+Each phase is one *order* to each leaseholder (participant.py). A large copy is placed before the decision, which then follows
 from that (core/consensus/intents.py).
 
 Invariants
@@ -122,8 +122,8 @@ class Transactions:
         self.contended = ContendedGroups(shared.now)
 
     def attempt(self, bucket: Bucket, level: Level, lessons: Lessons) -> Attempt:
-        """Returns a new attempt to run a transaction, at a consistency level of at least `strong`. The call first waits until
-        the cluster has formed. Raises a Failure if this node is no member of the cluster, or if the bucket cannot be used.
+        """Returns a new attempt at a level of at least `strong`, once the cluster has formed. Raises a Failure if this node is no
+        member, or if the bucket cannot be used.
         """
         while self._forming.holds_writes:
             wait(lambda then: self._forming.wait(then, Then(then, then), 0))
@@ -136,21 +136,13 @@ class Transactions:
         return Listing(self._shared, bucket, Contacts(self._shared, self.requests, self.new_name()), pattern)
 
     def new_name(self) -> bytes:
-        """Returns a unique name for an attempt of a transaction, or for a `Listing`. The name is also valid as the key that
-        stores whether a transaction commits or aborts.
-        """
+        """Returns a unique name for an attempt or a `Listing`, which is also valid as the key of a decision."""
         return decision_key(self._dots.prefix, self._clock.issue(), self._rng.getrandbits(32))
 
 
 class Attempt:
-    """One try of a transaction at its coordinator, on a fiber. The methods raise their failures, and only `commit` can have
-    an effect. The caller has to `end` the attempt.
-
-    A *group* is the keys that share a hash tag, and one owner is its *leaseholder*. A *participant* runs the commands on all
-    groups of one leaseholder. The coordinator sends each participant *orders*, and gets *reports* back.
-
-    The commit has two phases. The participants first have a majority accept their changes as pending *intents*. Then the
-    *decision* to commit or abort is written once, by Paxos, under a key of its own.
+    """One try of a transaction at its coordinator, on a fiber. The methods raise their failures, and only `commit` can have an
+    effect. The caller has to `end` the attempt.
     """
 
     own: Participant | None = None
@@ -175,8 +167,8 @@ class Attempt:
     # -- the run
 
     def lock(self) -> bool:
-        """Locks the groups that this transaction expects to be contended, such as those of its earlier attempts (R20).
-        Returns whether the call had to wait for another transaction. Call it before the attempt holds any group.
+        """Locks the groups that are expected to be contended (R20), and returns whether it had to wait for another transaction.
+        Call it before the attempt holds any group.
         """
         self.has_lock = True
         return self._transactions.locking.lock(self.name, self._bucket, self._lessons.locks)
@@ -194,9 +186,7 @@ class Attempt:
         return FetchedCopies(self._shared, bucket, wall_ms)
 
     def participant_at(self, leaseholder: NodeId) -> Participant | None:
-        """Returns this node's own participant if `leaseholder` is this node, and otherwise None. Creates the participant if
-        necessary.
-        """
+        """Returns this node's own participant, which is made if need be, or None if `leaseholder` is another node."""
         # hot path
         if leaseholder != self._me:
             return None
@@ -213,9 +203,8 @@ class Attempt:
         return reports
 
     def _blame(self, leaseholder: NodeId, failure: Failure) -> Failure:
-        """Returns the exception to raise after a leaseholder has reported `failure`. That is usually `failure` itself. If
-        another owner may do better, the result is Busy, so that the transaction tries again. Later attempts then avoid this
-        leaseholder.
+        """Returns what to raise for a leaseholder's `failure`. If another owner may do better, that is Busy, and the next
+        attempts avoid this leaseholder.
         """
         is_own_trouble = failure.code in OWNER_TROUBLE or failure.code == QuorumNotReached.code
         is_first = leaseholder != self._me and leaseholder not in self._lessons.leaseholders
@@ -230,14 +219,11 @@ class Attempt:
     # -- the commit
 
     def prepare(self, orders: Orders, written: dict[NodeId, bytes] | None, placement: Placement | None) -> Reports:
-        """Runs the first phase of the commit, and returns the reports that have the replies to the commands in `orders`.
+        """Runs the first phase of the commit, and returns the reports with the replies to the last commands, those in `orders`.
+        Raises Expired if a key has expired meanwhile.
 
-        The participants run these last commands, lock the groups that they have written, and then check that the keys that
-        they have read are unchanged. Raises Expired if a key has expired meanwhile.
-
-        `written` has one changed key for each leaseholder with changes. If `written` is None, the participants drop their
-        changes and only do the check. `placement` describes the copy of a large collection that the transaction stores, if
-        there is one.
+        `written` has one changed key for each leaseholder with changes. If it is None, the participants drop their changes, and
+        only check what they have read. `placement` names the transaction's large copy, if it has one.
         """
         # hot path
         first = {
@@ -274,10 +260,8 @@ class Attempt:
         return reports
 
     def _awaited_leaseholders(self) -> list[NodeId]:
-        """Returns the leaseholders of the groups whose locks other transactions may be waiting for (R20).
-
-        One of these leaseholders should write the decision. The writer of the decision stores its changes before the others
-        do, so the waiting transactions can then go on sooner.
+        """Returns the leaseholders of the groups whose locks other transactions may be waiting for (R20). One of them should
+        write the decision, because that one stores its changes first, and the others can then go on sooner.
         """
         locks = self._lessons.locks
         if locks.conflicts:
@@ -294,8 +278,8 @@ class Attempt:
         return reports
 
     def _decision_beside(self, key: bytes) -> bytes:
-        """Returns a key under which to store the decision. The result has the same owners as `key`, which the transaction has
-        changed, so the decision involves no further node. Returns the attempt's name if SLOT_TRIES tries find no such key.
+        """Returns a key for the decision that has the same owners as the changed `key`, so that it involves no further node.
+        Returns the attempt's name if SLOT_TRIES tries find none.
         """
         owner_set = self._shared.topology.owner_set
         slot_of = self._bucket.slot_of
@@ -306,10 +290,8 @@ class Attempt:
         return self.name
 
     def commit(self, written: Collection[bytes]) -> None:
-        """Writes the decision to commit, has the participants store their changes, and ends the attempt. `written` has the
-        changed keys.
-
-        If it raises UnknownOutcome, the transaction may have committed. After any other Failure, nothing was done.
+        """Writes the decision to commit, has the participants store the changes of the keys `written`, and ends the attempt. If
+        it raises UnknownOutcome, the transaction may have committed. After any other Failure, nothing was done.
         """
         # hot path
         changed = {leaseholder: report for leaseholder, report in self._prepared.items() if report.has_changes}
@@ -326,11 +308,9 @@ class Attempt:
             self._finish(key for key in written if self.leaseholder_of(key) in failed)
 
     def _reach_decision(self, changed: Reports) -> bool:
-        """Gets Paxos to choose the decision to commit, or raises a Failure. Returns False if the transaction has copied a
-        large collection and too few owners may have stored the copy. Otherwise returns True.
+        """Has the decision to commit chosen, or raises a Failure. Returns False if too few owners may have stored a large copy.
 
-        `changed` has the reports of the participants that still have to store changes. A participant that writes the decision
-        stores its changes at once, so it is removed from `changed`.
+        A participant that writes the decision stores its changes at once, so its report is removed from `changed`.
         """
         is_synced = any(each.is_synced for each in changed.values())
         decider = next((leaseholder for leaseholder, each in changed.items() if each.can_decide), None)
@@ -352,12 +332,10 @@ class Attempt:
         return not isinstance(self._ask_all({leaseholder: Order([], [], kind)})[leaseholder], Failure)
 
     def _decide(self, is_synced: bool, is_unknown: bool) -> None:
-        """Proposes the decision to commit in an ordinary Paxos round. Raises a Failure unless the chosen decision is a
-        commit.
+        """Proposes the commit by an ordinary step, and raises a Failure unless it is chosen.
 
-        If the outcome of the proposal is unknown, the method learns the decision as any other node would: it proposes an
-        abort, and sees which decision stands (recovery.py). With `is_unknown`, the method does only that, because an earlier
-        proposal already has an unknown outcome. `is_synced` makes the owners sync the decision to their disks.
+        If the outcome is unknown, it learns the decision as any other node would, by proposing an abort (recovery.py). With
+        `is_unknown`, it does only that, because an earlier proposal already has an unknown outcome.
         """
         run = self._transactions.routes.run
         bucket = self._bucket
@@ -381,10 +359,8 @@ class Attempt:
             raise Busy(ABORTED)
 
     def _finish(self, keys: Iterable[bytes]) -> None:
-        """Stores the committed changes that the leaseholders of these keys have failed to store.
-
-        The method runs a Paxos read on each key's group, which first applies the group's pending changes. Such a read reaches
-        only a majority. So the method raises UnknownOutcome if the consistency level needs more owners.
+        """Finishes the committed changes that the leaseholders of these keys have failed to store. That reaches only a majority,
+        so it raises UnknownOutcome if the level needs more owners.
         """
         if self.level.w != MAJORITY or self.level.write_scope == EACH:
             raise UnknownOutcome(2, 1, WHOLE_OR_NOT)
@@ -392,16 +368,12 @@ class Attempt:
         finish(self._shared, self._transactions.routes.run, self._bucket, [*one_of_each.values()])
 
     def checksum_of(self, key: bytes) -> bytes:
-        """Returns the checksum of the record that the commit has written for the key, or b"" if no participant has reported
-        it.
-        """
+        """Returns the checksum of the record that the commit has written for the key, or b"" if none was reported."""
         row_key = self._bucket.row_key(key)
         return next((each.checksums[row_key] for each in self._prepared.values() if row_key in each.checksums), b"")
 
     def end(self) -> None:
-        """Ends the attempt: tells the remaining participants to release their groups, and releases the locks. After a commit,
-        only the participants without changes remain.
-        """
+        """Tells the remaining participants to release their groups, and releases the locks."""
         if self.own is not None:
             self.own.end(self._last_word is not None or not self.own.has_changes, self._last_word == RELEASE)
             self._transactions.participants.forget(self.name)
@@ -412,9 +384,7 @@ class Attempt:
     # -- requests
 
     def _ask_all(self, orders: Orders) -> dict[NodeId, Report | Failure]:
-        """Gives each leaseholder its order, waits for all, and returns each one's report or failure. This node's own
-        participant works while the other orders are under way.
-        """
+        """Gives each leaseholder its order, and returns each one's report or failure. This node's participant works meanwhile."""
         # hot path
         replies = {
             leaseholder: self._send(leaseholder, order)

@@ -26,11 +26,7 @@ FIRST_AT_ONCE = 8  # So many are loaded first, when nothing is known of their si
 
 
 class OwnCopies(WorkingCopies):
-    """The working copies of a *participant*, which is the share of a transaction that this node runs.
-
-    A *working copy* is a private copy of this node's record of a key, which the commands read and change until the commit.
-    The callback `repair` makes the records of some keys equal at a majority of their owners, and waits for that.
-    """
+    """The working copies of a participant. `repair` makes the records of some keys equal at a majority, and waits for that."""
 
     def __init__(
         self,
@@ -57,9 +53,7 @@ class OwnCopies(WorkingCopies):
         self._lag = 0 if self.needs_barrier else stamp_at(shared.config.update_lag_ms)
 
     def fetch(self, keys: Iterable[bytes], bytes_max: float = inf) -> None:
-        """Reads this node's records of these keys into `rows`. Records that are not in memory are loaded from the disk in
-        batches, while the caller waits. The loading stops after about `bytes_max` bytes.
-        """
+        """Reads this node's records of these keys into `rows`. It loads about `bytes_max` bytes from the disk at most."""
         # hot path
         bucket = self.bucket
         find = self._shared.store.find
@@ -109,11 +103,8 @@ class OwnCopies(WorkingCopies):
         return working_copy
 
     def working_copy(self, key: bytes, changes: bool = False) -> WorkingCopy:
-        """Returns the working copy of a key. `changes` says that the caller will change the copy.
-
-        Unlike the base class, this method keeps no savepoint, because a participant's commands are never undone in part. It
-        calls the base class only for a copy that has buffered increments or pushes. The base class decides when to write
-        those into the record.
+        """Returns the working copy of a key. Unlike the base class, it keeps no savepoint, because a participant's commands are
+        never undone in part. The base class still decides when buffered increments or pushes enter the record.
         """
         # hot path
         working_copy = self.open(key, changes)
@@ -123,10 +114,8 @@ class OwnCopies(WorkingCopies):
         return working_copy
 
     def _new_working_copy(self, key: bytes) -> WorkingCopy:
-        """Returns a new working copy of the key, and loads the key's record if necessary.
-
-        Unless the key is linearizable, the writes to the copy get a timestamp that is slightly in the past. So a concurrent
-        plain SET counts as later than these writes. A write barrier has the same effect without that lag (R11).
+        """Returns a new working copy, and loads the record if need be. Unless the key is linearizable or has a write barrier, its
+        writes get a stamp that is slightly in the past, so that a concurrent plain SET counts as later (R11).
         """
         # hot path
         if key not in self.rows:

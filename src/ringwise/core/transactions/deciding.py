@@ -22,11 +22,8 @@ from ringwise.core.transactions.voting import MS_A_KEY, Frame, ParticipantVoting
 
 
 def can_decide(tools: Tools, voting: ParticipantVoting, slot: int) -> bool:
-    """Returns whether this node needs only one round trip to write a transaction's decision to commit under a key in this
-    slot.
-
-    For that, this node and any one other owner must be a majority of the slot's owners. Also, the consistency level must not
-    be tied to data centres.
+    """Returns whether this node can write a decision in this slot in one round trip. For that, it must be a majority together
+    with any one other owner, at a level that is not tied to data centres.
     """
     topology = tools.shared.topology
     replicas = topology.in_scope(topology.owner_set[slot], voting.level.read_scope)
@@ -35,12 +32,8 @@ def can_decide(tools: Tools, voting: ParticipantVoting, slot: int) -> bool:
 
 
 class Decision:
-    """A transaction's decision to commit, which this node writes by Paxos under a key of its own. This node sends its share
-    of the transaction's changes along with the decision.
-
-    The *voter* is the other owner with which this node forms a majority for the key of the decision. A `Frame` has the groups
-    of keys that go to the same voters in one message. The attribute `group` stands for the key of the decision, and has to be
-    the first group that this node locks.
+    """A decision to commit, which this node proposes along with its own changes. `group` stands for the key of the decision, and
+    has to be the first group that this node locks.
     """
 
     def __init__(self, tools: Tools, voting: ParticipantVoting, writer: Writer, bucket: Bucket, key: bytes) -> None:
@@ -59,9 +52,7 @@ class Decision:
         self._others: list[NodeId] = []  # These owners were asked beside the voter.
 
     def commit(self) -> None:
-        """Has this node and its voter accept the decision to commit, and waits until it is chosen. If it raises a Failure,
-        the outcome is unknown.
-        """
+        """Waits until the decision to commit is chosen. If it raises a Failure, the outcome is unknown."""
         acceptor = self._tools.keys.acceptor
         change = self._change
         frame = self._voting.frames[0]
@@ -83,11 +74,8 @@ class Decision:
                 each.stored_at = round_.stored_at
 
     def _ask_to_accept(self, frame: Frame, along: list[Change]) -> Round:
-        """Asks the voter to accept the decision, and to store the changes in the list `along`. Waits for the answer, and
-        returns the finished `Round`, which has the votes.
-
-        If the voter is slow, the third owner is asked too. That owner gets only the decision, since it may not own the other
-        keys.
+        """Asks the voter to accept the decision and to store the changes `along`, and returns the round when it has ended. If the
+        voter is slow, the third owner is asked too. It gets only the decision, since it may not own the other keys.
         """
         shared = self._tools.shared
         keys = self._tools.keys
@@ -109,25 +97,19 @@ class Decision:
         return round_
 
     def _along(self, frame: Frame) -> list[Change]:
-        """Returns the changes to send to the voter in the Paxos accept message. The first change is the decision itself. Up
-        to KEYS_AT_ONCE changes of the frame are sent in all if the frame is small and has one voter.
-        """
+        """Returns the changes for the accept: the decision, and further ones if the frame is small and has one voter."""
         changes = [each for group in frame.groups for each in group.changes if each.row[2] != OFFERED]
         is_small = frame.size <= self._tools.shared.config.frame_bytes_max and len(frame.voters) == 1
         return changes[: KEYS_AT_ONCE if is_small else 1]
 
     def tell_others(self) -> None:
-        """Tells the owners that were asked in addition to a slow voter that the Paxos round of the decision is over. Call it
-        once the decision is stored.
-        """
+        """Once the decision is stored, tells the owners that were asked beside a slow voter that it is settled."""
         if self._others:
             step = SettledStep(self._change.row_key, self._change.slot, EVERYWHERE, self._voting.frames[0].lease.ballot)
             self._tools.keys.leases.tell_settled(step, self._others)
 
     def hand_over(self) -> None:
-        """Releases the key of the decision without finishing the write. An ordinary Paxos round on that key can then write
-        the decision, or find the decision that this node has proposed.
-        """
+        """Releases the key of the decision, so that an ordinary step can write the decision, or find the one proposed here."""
         self._voting.let_go(self._voting.frames[0], [self._change.row_key], is_settled=not self.group.changes)
         if self.group.changes:
             self._tools.shared.dots.retire(self.group.changes.pop().after)

@@ -18,9 +18,7 @@ KEYS_SEEN_MAX = 64
 
 
 class Leaseholders:
-    """Chooses the leaseholder of each key for one attempt of a transaction. A key's *leaseholder* is the owner that runs the
-    transaction's commands on that key. The *named keys* (`named`) are the keys that the attempt is likely to use.
-    """
+    """Chooses the leaseholder of each key for one attempt. `named` has the keys that the attempt is likely to use."""
 
     def __init__(
         self, shared: SharedState, bucket: Bucket, level: Level, avoided: dict[NodeId, int], named: Iterable[bytes]
@@ -45,14 +43,11 @@ class Leaseholders:
         return leaseholder
 
     def _choose(self, slot: int) -> NodeId:
-        """Returns the owner that will be the leaseholder of the keys in a slot. Raises QuorumNotReached if no owner is up.
+        """Returns the leaseholder of the keys in a slot. Raises QuorumNotReached if no owner is up.
 
-        The first choice is this node. The next is a near and healthy owner that is already the leaseholder of other keys. The
-        last is the owner that has most of the named keys. A bucket with keyspace notifications always uses the first healthy
-        owner instead (R13).
-
-        If the consistency level needs a majority in this data centre, only its owners are candidates. Such an
-        owner asks a majority in this data centre, so later updates at local levels find the transaction's changes (R12).
+        The first choice is this node, the next a near and healthy owner that is already chosen, and the last the owner with most
+        of the named keys. A bucket with keyspace notifications always uses the first healthy owner (R13). If the level needs a
+        majority in this data centre, only its owners count, so that later local steps find the changes (R12).
         """
         topology = self._topology
         me = self._peers.me

@@ -39,11 +39,8 @@ class WatchRound(NamedTuple):
 
 
 class Listing:
-    """Watches the pattern of one KEYS or SCAN in a transaction. Each member of the cluster records the matching keys that
-    Paxos operations use meanwhile, because the scan may have missed those keys.
-
-    A listing outlasts an attempt of the transaction, so that the next attempt need not scan again. The caller has to `end`
-    it.
+    """Watches the pattern of one KEYS or SCAN in a transaction. It outlasts an attempt, so that the next one need not scan again.
+    The caller has to `end` it.
     """
 
     def __init__(self, shared: SharedState, bucket: Bucket, contacts: Contacts, pattern: bytes) -> None:
@@ -58,9 +55,8 @@ class Listing:
         self.reported: set[bytes] = set()
 
     def ask(self) -> set[bytes]:
-        """Asks the members which matching keys they have recorded, and returns the keys that no earlier call has returned.
-        The first call makes the members begin to watch. Raises a Failure unless a majority of each slot's owners still
-        watches.
+        """Returns the keys that the members have noted, and that no earlier call has returned. The first call begins the watch.
+        Raises a Failure unless a majority of each slot's owners still watches.
         """
         request = ParticipantRequest(0, 0, WATCH, b"", bucket=self._bucket.number, commands=msgpack.encode(self._round))
         up = [*filter(self._peers.is_up, self._watchers)]

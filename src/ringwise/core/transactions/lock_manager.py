@@ -53,9 +53,7 @@ class _Entry:
 
 
 class _Queues:
-    """Keeps a queue of locks for each group of keys, in the order of arrival. The head of a queue is one exclusive lock, or
-    some shared ones.
-    """
+    """A queue of locks for each group, in the order of arrival. Its head is one exclusive lock, or some shared ones."""
 
     def __init__(self) -> None:
         self._heads = defaultdict[int, set[_Entry]](set)
@@ -92,21 +90,14 @@ class _Queues:
 
 
 def _is_of_leaseholder(lock: GroupLock) -> bool:
-    """Returns whether a lock only serves to hold back plain SETs while the holder of a lease updates a group of keys. No
-    other kind of lock delays SETs without being exclusive.
-
-    Such a lock must not queue behind other locks, because those wait for the update to end.
+    """Returns whether a lock only holds back plain SETs for a leaseholder's step. No other lock delays SETs without being
+    exclusive. Such a lock must not queue behind others, because those wait for the step to end.
     """
     return lock.delays_sets and not lock.exclusive
 
 
 class LockManager:
-    """Grants transactions their locks on the groups of keys that this node owns. Locks that conflict are granted in the order
-    of their arrival.
-
-    A *step* is one update, MULTI or script that runs under the lease of a group. A lock is QUEUED behind conflicting locks,
-    then DRAINING while the steps under way end, and then HELD. New steps wait from DRAINING on.
-    """
+    """Grants transactions their locks on the groups that this node owns. Locks that conflict are granted as they arrived."""
 
     def __init__(self, shared: SharedState, updates: Updates, granter: Granter) -> None:
         self._peers = shared.peers
@@ -126,10 +117,8 @@ class LockManager:
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether this node is sure that no lock delays a plain SET.
-
-        Tombstones are collected only while that is so. A delayed SET may have an old timestamp from the node that forwarded
-        it, and could bring back a deleted key whose tombstone is gone (V8).
+        """Whether tombstones may be collected. They may not while a lock may delay a plain SET, which could have an old stamp
+        from the node that forwarded it, and so bring back a deleted key (V8).
         """
         return not self._locked.may_delay_sets
 
@@ -140,9 +129,7 @@ class LockManager:
         self.end(message.decision)
 
     def take(self, coordinator: NodeId, request: TakeLock, tell: Callable[[LockStands], None]) -> None:
-        """Queues a transaction's lock, or renews the lock if this node has it already. The callback `tell` learns in this
-        iteration of the event loop whether the lock has to wait. If so, `tell` is called again when the lock is held.
-        """
+        """Queues a lock, or renews it. `tell` hears in this turn whether the lock waits, and if so, when it is held."""
         decision = request.decision
         lock = request.lock
         now_ms = self._now.now_ms
@@ -171,10 +158,8 @@ class LockManager:
             self.end(entry.decision)
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """Starts all operations that wait for locks at once, if slots have moved or a bucket was dropped or flushed.
-
-        After such a change, new operations may go to other owners or use other row keys, and so would not meet the locks.
-        They must not overtake the waiting operations (B1).
+        """Starts all operations that wait for locks, if slots have moved or a bucket has ended. New operations may then go to
+        other owners or use other row keys, and so miss the locks, but must not overtake the waiting ones (B1).
         """
         if (change.moved or change.ended) and self._locked.may_delay_steps:
             self._locked.locks.clear()
@@ -182,8 +167,8 @@ class LockManager:
             self._turn.asked |= turn_end.LOCKS
 
     def _advance(self) -> None:
-        """Resumes the operations whose wait for a lock is over. Then it moves each lock on towards HELD, and answers the
-        requests for that lock. This order keeps a series of locks from starving the operations.
+        """Resumes the operations whose wait is over, and then moves each lock on towards HELD. This order keeps a series of locks
+        from starving the operations.
         """
         if not self._locked.resume():
             self._turn.next |= turn_end.LOCKS
@@ -230,10 +215,8 @@ class LockManager:
         self._turn.asked |= turn_end.LOCKS
 
     def _is_drained(self, entry: _Entry) -> bool:
-        """Returns whether the steps and leases that were under way on a lock's groups have ended.
-
-        After a request timeout, the result is True anyway. The lock suspends the deadlines of those steps, so they might
-        never time out by themselves.
+        """Returns whether the steps and leases that were under way on a lock's groups have ended, or a request timeout has
+        passed. The lock stops the deadlines of those steps, so they might never time out by themselves.
         """
         while entry.with_steps and not self._updates.leaseholder.has_step_on(entry.with_steps[-1], entry.enforced_ms):
             entry.with_steps.pop()

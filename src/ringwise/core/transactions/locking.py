@@ -38,15 +38,11 @@ class LockSet:
 
     @property
     def is_strict(self) -> bool:
-        """Returns whether the transaction has had more than one conflict. If so, the next attempt's locks also make plain
-        SETs wait. That attempt also makes the replicas of each key equal before it uses the key.
-        """
+        """Whether the next attempt also makes plain SETs wait, and makes the copies of each key equal before it uses the key."""
         return self.conflicts > 1
 
     def widen(self, used: Mapping[bytes, bool]) -> None:
-        """Counts a conflict, and adds the groups that the failed attempt has used. `used` maps each of these groups to
-        whether it needs an exclusive lock.
-        """
+        """Counts a conflict, and adds the groups that the attempt has `used`, each with whether it needs an exclusive lock."""
         self.conflicts += 1
         if len(self.groups) > GROUPS_MAX:
             self.groups.clear()
@@ -61,9 +57,7 @@ class _Asked(Request):
     started_ms: float
 
     def answer(self, link: Link, message: Answer) -> None:
-        """Ignores the owner's answer. `Locking.receive` handles all answers instead, because an owner answers a second time
-        when a queued lock is granted, and this request is no longer tracked by then.
-        """
+        """Does nothing. `Locking.receive` takes the answers, because a queued lock gets a second one much later."""
 
 
 @dataclass(eq=False, slots=True)
@@ -77,9 +71,7 @@ class _Lease:
 
 
 class Locking:
-    """Takes and renews the locks of the transactions that this node coordinates. A lock covers *groups*, each of which is the
-    keys that share a hash tag.
-    """
+    """Takes and renews the locks of the transactions that this node coordinates."""
 
     def __init__(self, shared: SharedState, manager: LockManager) -> None:
         self._peers = shared.peers
@@ -94,10 +86,8 @@ class Locking:
         self._deadlines = shared.timers.watch(self.leases, self._config.hedge_ms, self._check)
 
     def lock(self, decision: bytes, bucket: Bucket, wanted: LockSet) -> bool:
-        """Locks the `wanted` groups at one owner after another, and waits for that on a fiber. Returns whether the call had
-        to queue behind another transaction. An owner that does not answer is left out.
-
-        `decision` is the unique name of the transaction's attempt. The caller must hold no group yet, and has to `unlock`.
+        """Locks the `wanted` groups for the attempt with the name `decision`, and returns whether it had to queue behind another
+        transaction. The caller must hold no group yet, and has to `unlock`.
         """
         locks = self._by_owner(bucket, wanted)
         lease = self.leases[decision] = _Lease(decision, self._now.now_ms)
@@ -116,9 +106,7 @@ class Locking:
         return lease.has_queued
 
     def delay_sets(self, slot: int, group: bytes) -> Work:
-        """Asks the owners of a group to hold back plain SETs, so that this node can update the group undisturbed (R12).
-        Returns a function that lets the SETs pass again. Does not wait for the owners' answers.
-        """
+        """Asks the owners to hold back the plain SETs of a group, without waiting (R12). Returns a function that ends this."""
         name = decision_key(self._dots.prefix, self._clock.issue(), 0)
         end_busy = self._long_steps.keep_busy(slot)
         owners = [*filter(self._may_wait_for, self._topology.serving[slot])]
@@ -149,13 +137,11 @@ class Locking:
         return owner == peers.me or (peers.is_up(owner) and owner not in peers.quiet)
 
     def _by_owner(self, bucket: Bucket, wanted: LockSet) -> dict[NodeId, GroupLock]:
-        """Returns, by node, the lock to request there for the `wanted` groups.
+        """Returns the lock to request at each node.
 
-        The available member with the lowest id is asked for all groups, so that all transactions queue at the same node. The
-        owners of the groups are asked too once the transaction has had a conflict.
-
-        After a second conflict, the locks also delay plain SETs. They are then all exclusive, so that the delayed SETs can
-        run between one lock and the next.
+        The available member with the lowest id is asked for all groups, so that all transactions queue at one node. After a
+        conflict, the owners of the groups are asked too. After a second one, the locks also delay plain SETs. They are then all
+        exclusive, so that the delayed SETs can run between one lock and the next.
         """
         first = next(filter(self._may_wait_for, sorted(self._topology.members)), self._peers.me)
         locks = defaultdict[NodeId, GroupLock](lambda: GroupLock(set(), set(), wanted.is_strict))

@@ -60,15 +60,7 @@ LOADED_BYTES_MAX = 32 * 1024 * 1024  # So much is loaded for keys that the run m
 
 
 class Participant:
-    """The share of a transaction that this node runs and commits. It serves one *order* (request) of the transaction's
-    coordinator at a time, on a fiber. This node is the *leaseholder* of the participant's *groups*, each of which is the keys
-    that share a hash tag.
-
-    The commit has two phases. First this node and its *voters*, the other owners with which it is a majority, accept the
-    changes of each group as a pending *intent*. The changes are stored once the *decision* to commit has been written under a
-    key of its own. A *large copy* is a large collection that a command such as COPY has sent to the owners of its target in
-    advance.
-    """
+    """This node's share of a transaction. It serves one order of the coordinator at a time, on a fiber."""
 
     intent: Intent | None = None  # It is set once the run has ended, as are the next three.
     _used: UsedSet
@@ -104,9 +96,7 @@ class Participant:
             self._announcement.begin()
 
     def serve(self, order: Order) -> Report:
-        """Carries out one order of the coordinator, and returns the report. Raises a Failure if the order cannot be carried
-        out.
-        """
+        """Carries out one order, and returns the report, or raises a Failure."""
         # hot path
         report = Report()
         at_length = self._shared.slices.run
@@ -136,11 +126,10 @@ class Participant:
     # -- the run
 
     def _fetch(self, keys: list[bytes]) -> dict[bytes, bytes]:
-        """Loads these keys, and returns those of their records that are small, by key. The coordinator then runs commands on
-        these records itself.
+        """Loads these keys, and returns the small records among them, on which the coordinator then runs commands itself.
 
-        Linearizable keys are left out, because only the leaseholder can judge their expiry (R7). The result is empty if reads
-        of missing keys cause keyspace notifications, because only the leaseholder can publish those (R13).
+        Only the leaseholder can judge the expiry of a linearizable key (R7), or publish that a key is missing (R13). So such keys
+        are left out, and all keys are if misses are published.
         """
         self.copies.fetch(paced_if_many(keys), LOADED_BYTES_MAX)
         copies: dict[bytes, bytes] = {}
@@ -188,10 +177,8 @@ class Participant:
         return ParticipantVoting(self._tools, self._attempt, self.terms, level, self.copies.inquiries)
 
     def _level(self) -> Level:
-        """Returns the consistency level at which this participant commits.
-
-        The level syncs to the disk if one of the keys is linearizable. The level needs a quorum in each data centre if the
-        transaction makes a key linearizable. Such a key may have earlier writes that only one data centre knows (V10).
+        """Returns the level at which this participant commits. It is synced if a key is linearizable. If a key becomes so, it
+        needs a quorum in each data centre, because the key may have writes that only one of them knows (V10).
         """
         level = level_named(self.terms.level)
         topology = self._shared.topology
@@ -242,9 +229,7 @@ class Participant:
             self.end(is_settled=True)
 
     def _pass_barrier(self, slots: set[int]) -> None:
-        """Waits until this node has the earlier SETs of the other owners of these slots, so that the comparison of the
-        records finds them (R11).
-        """
+        """Waits until this node has the other owners' earlier SETs in these slots, so that the comparison finds them (R11)."""
         join = self._tools.keys.write_barriers.join
         level = level_named(self.terms.level)
         barriers = dict.fromkeys(join(slot, level, self.bucket) for slot in paced_if_many(sorted(slots)))
@@ -253,9 +238,8 @@ class Participant:
                 wait(barrier.waiting.append)
 
     def _admit(self, changes: list[Change]) -> bool:
-        """Checks that these changes could be written now, and returns whether there are any. Raises a Failure if this node
-        would refuse the write, or if a backup is under way. The check comes before the decision, because a committed change
-        cannot be refused.
+        """Returns whether there are changes. Raises a Failure if this node would refuse to write them now, or if a backup is
+        under way. The check comes before the decision, because a committed change cannot be refused.
         """
         keys = self._tools.keys
         refusals = list[Failure]()
@@ -269,12 +253,10 @@ class Participant:
         return True
 
     def _promise_place(self, placement: Placement, level: Level) -> None:
-        """Gets a majority's Paxos promise for the group that receives a large copy (V11). The transaction commits if and only
-        if that copy is stored.
+        """Gets a promise for the group that receives a large copy (V11), before all intents.
 
-        The promise must come before all intents. A node that finds an abandoned intent asks this group whether the copy was
-        stored. The ballot of that question is then greater than the promised ballot, so the copy cannot be stored after a
-        "no".
+        A node that finds an abandoned intent asks this group whether the copy was stored. The ballot of that question is then
+        greater than the promised one, so the copy cannot be stored after a "no".
         """
         group = self._used.to_lock.pop(self.bucket.group_of(placement.key))
         group.sent.intent = encode_chunk(*zip(*[each.row for each in group.changes], strict=True))
@@ -308,9 +290,7 @@ class Participant:
         self.commit()
 
     def step_aside(self) -> None:
-        """Releases the key of the decision and the group that receives a large copy, if this participant holds them. Whoever
-        wants to find out whether the transaction has committed has to run Paxos rounds on that key and that group.
-        """
+        """Releases the key of the decision and the group of a large copy, which others need to find out the decision."""
         decision = self._decision
         placing = self._placing
         self._decision = None
@@ -321,9 +301,7 @@ class Participant:
             placing.end(is_settled=True)
 
     def commit(self) -> None:
-        """Stores the changes of the committed transaction at W owners, and ends this participant. After a Failure, the
-        intents stay pending, and the next leaseholder of each group stores them.
-        """
+        """Stores the changes at W owners, and ends the participant. After a Failure, the next leaseholders finish the intents."""
         try:
             if self._voting is not None:
                 self._store(self._voting)
@@ -341,15 +319,12 @@ class Participant:
             store_changes(self._shared, self._writer, changes[at : at + KEYS_AT_ONCE])
 
     def frames(self) -> list[Frame]:
-        """Returns a `Frame` for each set of groups that this participant holds under one lease at its voters. The caller
-        renews these leases.
-        """
+        """Returns the frames whose leases the caller has to renew."""
         return [frame for voting in (self._voting, self._placing) if voting for frame in voting.frames]
 
     def end(self, is_settled: bool, has_committed: bool = False) -> None:
-        """Ends the participant, and releases its groups. `is_settled` says that the participant's changes are stored or will
-        never commit. Without it, the intents stay pending. The keyspace notifications of the changes are published only if
-        `has_committed`.
+        """Releases the groups. `is_settled` says that the changes are stored or will never commit; otherwise the intents stay
+        pending. Keyspace notifications are published only if `has_committed`.
         """
         if self.has_ended:
             return

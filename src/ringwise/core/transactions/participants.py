@@ -38,12 +38,7 @@ class _Lease:
 
 
 class Participants:
-    """Keeps the *participants* at this node, each of which is the share of one transaction that this node runs. Serves the
-    *orders* (requests) that the transactions' coordinators send to them.
-
-    A participant has a lease, which its coordinator renews. The participant in turn holds leases on its keys at its *voters*,
-    the other owners with which this node is a majority.
-    """
+    """Keeps the participants at this node, and serves the orders of their coordinators."""
 
     def __init__(
         self, tools: Tools, routes: Routes, events: KeyEvents, runner_for: Callable[[WorkingCopies], ItemRunner]
@@ -67,9 +62,7 @@ class Participants:
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether all participants are young enough that tombstones may be collected. An old participant could write
-        back a record that it has read before the key was deleted (V8).
-        """
+        """Whether tombstones may be collected. An old participant could write back a record from before a deletion (V8)."""
         oldest = next(iter(self.leases.values()), None)
         return oldest is None or self._now.now_ms - oldest.participant.since_ms < self._config.kept_dead_ms * OLD_SHARE
 
@@ -109,10 +102,8 @@ class Participants:
         return is_new
 
     def _serve(self, lease: _Lease, link: Link, order: Order) -> None:
-        """Has a participant carry out an order, and sends the coordinator the result or the failure.
-
-        If a quorum is missing just after this node has lost a connection, the failure is sent as TooLate. That makes the
-        coordinator try again, at this node or at another owner.
+        """Carries out an order, and sends the report or the failure. A quorum that is missing just after this node has lost a
+        link is sent as TooLate, which makes the coordinator try again.
         """
         try:
             self._reply(link, lease.last_id, "", msgpack.encode(lease.participant.serve(order)))
@@ -134,9 +125,7 @@ class Participants:
         self._peers.post(link, encode(ParticipantReply(request_id, self._clock.last, code, data)))
 
     def hear(self, attempt: bytes, word: int) -> None:
-        """Handles a coordinator's notice about an attempt: ALIVE renews the participant's lease, RELEASE commits the
-        participant, and ABORT ends it. No reply is sent.
-        """
+        """Takes a coordinator's notice: ALIVE renews the participant's lease, RELEASE commits it, and ABORT ends it."""
         if (lease := self.leases.get(attempt)) is None or lease.link is None:
             return
         lease.heard_ms = self._now.now_ms
@@ -161,10 +150,8 @@ class Participants:
         return self._timers.first(self._next_renewal_ms, silent_ms)
 
     def _renew_all(self) -> None:
-        """Renews the leases that all participants hold at their voters. Also tells the coordinators which orders are still
-        being worked on.
-
-        One timer does this for all participants. With a timer for each, a slow node would have ever more to do.
+        """Renews the leases of all participants at their voters, and tells the coordinators which orders are still being worked
+        on. With a timer for each participant instead, a slow node would have ever more to do.
         """
         self._next_renewal_ms = self._now.now_ms + self._renewal_ms
         renew(self._tools, [frame for each in self.leases.values() for frame in each.participant.frames()])
@@ -173,8 +160,8 @@ class Participants:
                 self._reply(each.link, each.last_id, WORKING, b"")
 
     def _conclude(self, lease: _Lease) -> None:
-        """Commits or aborts a participant, and forgets it. If the coordinator has not told the outcome of the transaction,
-        this node proposes an abort by Paxos. It then follows the outcome that Paxos has chosen, which may still be a commit.
+        """Commits or aborts a participant, and forgets it. If the coordinator has not told the outcome, this node proposes an
+        abort, and follows the chosen decision, which may still be a commit.
         """
         participant = lease.participant
         commits = lease.commits

@@ -40,10 +40,8 @@ def _verdict(run: Run, bucket: Bucket, key: bytes, step: Step, level: Level) -> 
 
 
 def decide(run: Run, bucket: Bucket, intent: Intent, *, commits: bool) -> bool:
-    """Proposes by Paxos to commit or to abort a transaction, and returns whether the chosen decision is a commit. `intent`
-    names the key that stores the decision.
-
-    In a bucket that evicts keys, that key is made linearizable, because linearizable keys are never evicted (S7).
+    """Proposes to commit or to abort the transaction of `intent`, and returns whether the chosen decision is a commit. In a
+    bucket that evicts, the decision is made linearizable, because such keys are never evicted (S7).
     """
     level = LINEARIZABLE if intent.is_synced or bucket.rules.evicts else STRONG
     arguments = (int(commits), intent.row_key[:BUCKET_BYTES]) if bucket.outlasts_flushes else (int(commits),)
@@ -51,12 +49,10 @@ def decide(run: Run, bucket: Bucket, intent: Intent, *, commits: bool) -> bool:
 
 
 def resolve(run: Run, bucket: Bucket, intent: Intent) -> bool:
-    """Returns whether a transaction has committed. `intent` names the key that stores the transaction's decision to commit or
-    abort. If there is no decision yet, the function proposes an abort.
+    """Returns whether the transaction of `intent` has committed, and proposes an abort if it is undecided.
 
-    A transaction that copies a large collection commits if and only if that copy is stored (V11). For such a transaction, the
-    function first asks by Paxos whether the copy was stored, and proposes a commit if so. The ballot of that question keeps
-    the copy from being stored later.
+    A transaction with a large copy commits if and only if that copy is stored (V11). So this first asks by Paxos whether it was,
+    and proposes a commit if so. The ballot of that question keeps the copy from being stored later.
     """
     placement = intent.placement
     commits = placement is not None and _verdict(
@@ -66,11 +62,8 @@ def resolve(run: Run, bucket: Bucket, intent: Intent) -> bool:
 
 
 def find_out(shared: SharedState, run: Run, bucket: Bucket, intent: Intent) -> bool:
-    """Returns whether the transaction that `intent` names has committed. Unlike `resolve`, this function tries again after
-    failures, because a client waits for the result.
-
-    The second try follows at once, because the first may have gone to an owner that has just died. Raises UnknownOutcome if
-    no majority answers in time, or if the bucket was flushed.
+    """Does what `resolve` does, but tries again after failures, because a client waits. The second try follows at once, as the
+    first may have gone to an owner that has just died. Raises UnknownOutcome if time runs out or the bucket is flushed.
     """
     began_ms = shared.now.now_ms
     has_failed = False
@@ -86,10 +79,8 @@ def find_out(shared: SharedState, run: Run, bucket: Bucket, intent: Intent) -> b
 
 
 def finish(shared: SharedState, run: Run, bucket: Bucket, keys: list[bytes]) -> None:
-    """Stores the changes that a committed transaction has left pending on these keys. The function runs a Paxos read on each
-    key, which first applies all pending changes of the keys with the same hash tag.
-
-    Failed reads are repeated. Raises UnknownOutcome if no majority answers in time.
+    """Stores what a committed transaction has left pending in the groups of these keys, by a reading step on each key. Failed
+    steps are repeated. Raises UnknownOutcome if no majority answers in time.
     """
 
     def read(key: bytes, then: Callable[[object], None]) -> None:

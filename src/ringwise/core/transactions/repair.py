@@ -42,11 +42,8 @@ class _Reading(WideStep, kw_only=True):
 
 class _Here(Then):
     def is_forwarded(self) -> bool:
-        """Returns True, so that this node treats the repairing read as already forwarded, and never passes it to another
-        owner.
-
-        If this node lacks a large collection that the read needs, the read fails instead. The transaction's coordinator then
-        chooses another owner (V4).
+        """Returns True, so that the read is never passed to another owner. If this node lacks a large collection, the read fails
+        instead, and the coordinator chooses another owner (V4).
         """
         return True
 
@@ -55,11 +52,7 @@ class _Here(Then):
 
 
 def repair(tools: Tools, bucket: Bucket, terms: Terms, keys: list[bytes]) -> None:
-    """Makes the records of these keys equal at a majority of their owners, and ends the unfinished Paxos rounds on the keys.
-
-    The function runs a Paxos read on each group of keys whose replicas differ, or that another operation uses. It waits on a
-    fiber, and may raise a Failure.
-    """
+    """Makes the records of these keys equal at a majority, and ends their open steps. It waits, and may raise a Failure."""
     level = level_named(terms.level)
     groups = dict[bytes, Group]()
     rows = [(bucket.slot_of(key), bucket.row_key(key)) for key in keys]

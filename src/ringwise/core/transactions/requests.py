@@ -52,9 +52,8 @@ class ParticipantRequests:
 
     @property
     def is_quiescent(self) -> bool:
-        """Returns whether all transaction attempts that this node coordinates are young enough that tombstones may be
-        collected. Otherwise the stored decision to abort an old attempt might be collected, and that attempt could then still
-        commit (V8).
+        """Whether tombstones may be collected. They may not while this node coordinates an old attempt, because the decision to
+        abort it might be collected, and the attempt could then still commit (V8).
         """
         oldest = next(iter(self.open), None)
         return oldest is None or self._now.now_ms - oldest.since_ms < self._config.kept_dead_ms * OLD_SHARE
@@ -100,9 +99,7 @@ class _Asked(Request):
 
 
 class Contacts:
-    """The nodes that work for one attempt of a transaction that this node coordinates, or that watch keys for one `Listing`.
-    Each node keeps its state under a lease. This object renews the leases until the caller calls `end`.
-    """
+    """The nodes that work for one attempt or one `Listing` of this node. Their leases are renewed until `end` is called."""
 
     def __init__(
         self, shared: SharedState, requests: ParticipantRequests, name: bytes, is_impatient: bool = False
@@ -120,9 +117,7 @@ class Contacts:
         requests.deadlines.note_new()
 
     def ask(self, node: NodeId, request: ParticipantRequest, then: Then) -> None:
-        """Sends a request to a node, marked with the name of the attempt or listing. `then` gets the reply, or None if no
-        reply will come. The node's lease is renewed from now on.
-        """
+        """Sends a request to a node, whose lease is renewed from now on. `then` gets the reply, or None if none will come."""
         peers = self._peers
         request = structs.replace(request, id=peers.next_id(), stamp=self._shared.clock.last, decision=self._name)
         self.nodes.add(node)
@@ -166,11 +161,8 @@ class Contacts:
             self._peers.post(link, encode(request))
 
     def end(self, word: int | None) -> None:
-        """Stops renewing the nodes' leases, and sends the nodes `word`. ABORT makes them drop their state, and RELEASE says
-        that the transaction has committed.
-
-        With None, nothing is sent. Each node then finds out by itself whether the transaction has committed, when its lease
-        expires.
+        """Stops renewing the leases, and sends the nodes `word`, which is ABORT or RELEASE. With None, nothing is sent, and each
+        node finds out the decision by itself when its lease expires.
         """
         if self._requests.open.pop(self, None) is not None and word is not None:
             for node in sorted(self.nodes):

@@ -43,19 +43,11 @@ class TransactionLease:
         raise AssertionError("it takes only free groups")
 
     def lapse(self) -> None:
-        """Does nothing when the owner takes back the lease on a group early. The Paxos promises for the ballot stay, and they
-        alone decide whether the transaction can commit.
-        """
+        """Does nothing, because the promises stay, and they alone decide whether the transaction can commit."""
 
 
 class Voter:
-    """Acts as this owner's Paxos acceptor for transactions. It compares their checksums with its own records, promises their
-    ballots, and accepts their changes.
-
-    A *group* is the keys that share a hash tag. A transaction's *intent* for a group is its prepared changes of that group,
-    which stay pending until the transaction is decided. A *step* is one update, MULTI or script that runs under the lease of
-    a group.
-    """
+    """Compares the checksums of transactions with this owner's records, promises their ballots, and accepts their intents."""
 
     def __init__(self, shared: SharedState, acceptor: StepAcceptor) -> None:
         self._shared = shared
@@ -76,11 +68,11 @@ class Voter:
         self._deadlines = self._timers.watch(self.leases, self._config.request_timeout_ms, self._check)
 
     def unfit(self, groups: Sequence[BulkGroup], ballot: bytes) -> list[int]:
-        """Returns the indexes in `groups` of the groups that another step uses at this node, or whose checksums differ from
-        this node's records. The call may wait, and may raise a Failure.
+        """Returns the ordinals of the groups that another step uses here, or whose checksums differ. It may wait, or raise a
+        Failure.
 
-        This node skips the checksums of a slot that it is still copying as a new owner. That is safe because its vote then
-        counts only together with the vote of the owner that it replaces (T4).
+        A new owner skips the checksums of a slot that it is still copying. That is safe because its vote then counts only
+        together with the vote of the owner that it replaces (T4).
         """
         # hot path
         if not self._acceptor.is_loaded:
@@ -109,11 +101,10 @@ class Voter:
         )
 
     def take(self, lease: TransactionLease, groups: list[BulkGroup]) -> None:
-        """Promises the lease's ballot for the groups that the transaction writes, and adds those groups to the lease. `unfit`
-        must have accepted all `groups` before.
+        """Promises the lease's ballot for the written groups, and adds them to the lease. None of `groups` may be `unfit`.
 
-        The key that stores whether the transaction commits comes as a group with an empty intent. That key gets the promise
-        but is not leased, so that a node which has to find out the outcome need not wait for the lease.
+        The key of the decision comes as a group with an empty intent. It gets the promise but is not leased, so that a node which
+        has to find out the decision need not wait for the lease.
         """
         # hot path
         acceptor = self._acceptor
@@ -151,11 +142,9 @@ class Voter:
             self._granter.unlock(lease, message.names)
 
     def _settle(self, name: bytes, message: UnlockGroups) -> None:
-        """Ends a transaction's Paxos ballot on one group. If this node has accepted the transaction's changes, it *settles*
-        the ballot: it marks this ballot and all earlier ones as finished.
-
-        If this node has only promised the ballot, it withdraws the promise instead. Settling would drop the pending changes
-        of earlier ballots, and perhaps no majority has confirmed that there are none.
+        """Settles a transaction's ballot on one group. If this node has only promised the ballot, it withdraws the promise
+        instead. Settling would drop the pending changes of earlier ballots, and perhaps no majority has confirmed that there are
+        none.
         """
         acceptor = self._acceptor
         ballot = message.ballot
@@ -170,11 +159,8 @@ class Voter:
                 acceptor.withdraw(name, ballot)
 
     def renew(self, leases: Sequence[TransactionLease]) -> None:
-        """Renews these leases of transactions. The steps that wait for the leased groups do not time out before the next
-        renewal (B6).
-
-        The first group of a lease may have a promise without an intent. That promise is renewed too, so that it does not
-        count as abandoned.
+        """Renews these leases. The steps that wait for their groups do not time out before the next renewal (B6). The first group
+        of a lease may have a promise without an intent, which is renewed too, so that it does not count as abandoned.
         """
         for lease in leases:
             lease.renewed_ms = self._now.now_ms

@@ -58,12 +58,8 @@ class Frame(Struct, eq=False):
 
 
 class ParticipantVoting:
-    """Gets the Paxos votes of a majority on the groups of a *participant*, the share of a transaction that this node runs.
-    The methods wait, and raise a Failure if the transaction cannot commit. The caller has to call `end`.
-
-    A *group* is the keys that share a hash tag. It *differs* at an owner whose records are not those that the transaction has
-    read. A group's *intent* is the transaction's prepared changes of that group. The *voters* are the other owners with which
-    this node is a majority. A *frame* is the groups that go to the same voters in one message, under one ballot.
+    """Gets the votes of a majority on the groups of a participant. The methods wait, and raise a Failure if the transaction
+    cannot commit. The caller has to call `end`.
     """
 
     def __init__(self, tools: Tools, attempt: bytes, terms: Terms, level: Level, inquiries: int) -> None:
@@ -105,9 +101,8 @@ class ParticipantVoting:
     # -- the phases
 
     def prepare(self, to_lock: list[Group], to_check: list[Group]) -> None:
-        """Has a majority accept the intents of the groups `to_lock`, and verify that the groups `to_check` are unchanged. The
-        verification comes after the promises for all of `to_lock`. Raises Conflict if a group differs, or if another
-        operation uses it.
+        """Has a majority accept the intents of `to_lock`, and then check that the groups `to_check` are unchanged. Raises
+        Conflict if a group is in use, or if an owner has other records than the transaction has read.
         """
         # hot path
         groups = [*to_lock, *to_check]
@@ -126,10 +121,8 @@ class ParticipantVoting:
         self.wait_for_log(only_reads=not to_lock)
 
     def promise(self, group: Group) -> None:
-        """Gets a majority's promise for a group into which the transaction copies a large collection.
-
-        Unlike an intent, the copy takes effect as soon as it is accepted, so nothing can be checked afterwards. The voters
-        therefore compare their records twice now. The second comparison comes when all voters have promised.
+        """Gets a majority's promise for the group that receives a large copy. Unlike an intent, the copy takes effect as soon as
+        it is accepted. So the voters compare their records twice now, the second time when all of them have promised.
         """
         for frames in self._in_frames([group]):
             self._promise_here(frames)
@@ -137,9 +130,8 @@ class ParticipantVoting:
             self._agree(frames, with_intents=False)
 
     def accept_promised(self) -> None:
-        """Has a majority accept the change for which `promise` has got the promises. This node accepts first, so that its log
-        has the ids of the new versions before another node gets them. Otherwise this node could issue the same ids again
-        after a crash (V2).
+        """Has a majority accept the change of `promise`. This node accepts first, so that its log has the new dots before another
+        node gets them. Otherwise it could issue the same dots again after a crash (V2).
         """
         self._compare_here(self.frames[0], {}, accepts=True)
         self._agree(self.frames, with_intents=True)
@@ -155,11 +147,8 @@ class ParticipantVoting:
         return found
 
     def _in_frames(self, groups: list[Group]) -> Iterator[list[Frame]]:
-        """Divides the groups into frames by their voters. Yields one list of frames at a time, which the caller sends
-        together.
-
-        The frames of a list get their ballots only when the caller asks for that list. A ballot that was made at the start
-        might be so old by then that a voter refuses it.
+        """Divides the groups into frames, and yields them in lists that are sent together. A list gets its ballots only when the
+        caller asks for it, because a voter might refuse a ballot that was made at the start as too old.
         """
         # hot path
         shared = self._shared
@@ -211,8 +200,8 @@ class ParticipantVoting:
                 self.frames.append(frame)
 
     def _is_in_use(self, frame: Frame, changes: list[Change]) -> bool:
-        """Returns whether the frame's groups are busy at this node. They are busy if another transaction has locked one of
-        them (R20). They are also busy if another update at this node may have issued the same version ids as `changes` (V2).
+        """Returns whether another transaction has locked one of the groups (R20), or another step here may have issued the same
+        dots as `changes` (V2).
         """
         # hot path
         if changes and self._tools.keys.inquiries != self._inquiries:
@@ -243,12 +232,10 @@ class ParticipantVoting:
             del acceptor.checks[self]
 
     def _compare_here(self, frame: Frame, last: dict[bytes, bytes], accepts: bool) -> None:
-        """Compares a frame's groups with this node's records once more. With `accepts`, this node then accepts their intents.
-        Raises Conflict if a group differs.
+        """Compares a frame's groups with this node's records once more, and with `accepts`, then accepts their intents.
 
-        Also raises Conflict if another Paxos round has finished meanwhile on a group that the transaction has only read. A
-        voter may have compared its records just before it got the write of that round. For each such group, `last` has the
-        newest ballot that had finished before the voters were asked.
+        Raises Conflict if a group differs, or if one that was only read has settled a later ballot than it has in `last`. A voter
+        may have compared its records just before it got the write of that ballot.
         """
         # hot path
         acceptor = self._acceptor
@@ -263,10 +250,8 @@ class ParticipantVoting:
             self._voter.accept(lease, frame.sent)
 
     def _ask(self, frames: list[Frame], with_intents: bool) -> list[dict[NodeId, list[int]]]:
-        """Sends each frame to its voters, and waits for their votes. Raises Busy if a voter does not answer, or cannot vote.
-
-        Returns a dict for each frame. The dict maps each voter that has objected to the indexes of the groups that are in use
-        or differ at that voter.
+        """Sends each frame to its voters, and waits for their votes. Raises Busy if a voter is silent, or cannot vote. Returns
+        for each frame the voters that have objected, each with the ordinals of the groups that are unfit there.
         """
         # hot path
         patience_ms = partial(self._patience_with_queue_ms, self._patience_ms())
@@ -276,11 +261,8 @@ class ParticipantVoting:
         return [self._unfit_in(frame.voters, each.votes) for frame, each in zip(frames, rounds, strict=True)]
 
     def _begin_round(self, frame: Frame, with_intents: bool, patience_ms: Callable[[], float]) -> Future:
-        """Sends a frame to its voters, and returns a future. The future gets the `Round` with the votes when the voting is
-        over.
-
-        Without `with_intents`, the voters only promise the ballot. No other owner is asked in place of a silent voter,
-        because no other owner has compared the groups with its records.
+        """Sends a frame to its voters, and returns a future for the ended `Round`. Without `with_intents`, they only promise. No
+        other owner is asked in place of a silent voter, because no other owner has compared the groups.
         """
         sent = frame.sent
         lease = frame.lease
@@ -297,17 +279,12 @@ class ParticipantVoting:
         return ended
 
     def _patience_with_queue_ms(self, patience_ms: float) -> float:
-        """Returns how long to wait for a voter: `patience_ms`, plus some time for each group that any operation has leased at
-        this node. The voter may have to serve those operations first, and must not count as failed for that.
-        """
+        """Adds some time for each lease of this owner to `patience_ms`, because a voter may have to serve those steps first."""
         return patience_ms + MS_A_KEY * len(self._acceptor.granter.names)
 
     def _patience_ms(self) -> float:
-        """Returns how long to wait for a silent voter before the transaction tries another one. The time grows with each
-        earlier failure of a voter in this transaction.
-
-        A voter's disk may be as slow as this node's. Linearizable votes get a whole request timeout, because they are the only
-        ones for which a disk is synced in every mode.
+        """Returns how long to wait for a silent voter, which grows with each earlier failure of one. A voter's disk may be as
+        slow as this node's. Linearizable votes get a whole request timeout, because only they are synced in every mode.
         """
         shared = self._shared
         if self.level.synced:
@@ -335,8 +312,8 @@ class ParticipantVoting:
         return unfit
 
     def wait_for_log(self, only_reads: bool, may_give_up: bool = True) -> None:
-        """Waits until the log has this node's votes. With `may_give_up`, it raises TooLate if the disk hangs, so that another
-        owner takes this node's place.
+        """Waits until the log has this node's votes. With `may_give_up`, a disk that hangs raises TooLate, so that another owner
+        takes this node's place.
         """
         shared = self._shared
         logged = Future()
@@ -352,11 +329,8 @@ class ParticipantVoting:
     # -- the end
 
     def end(self, is_settled: bool) -> None:
-        """Releases all groups at this node and at the voters. Many groups are released over several iterations of the event
-        loop.
-
-        `is_settled` says that the transaction's changes are stored, or will never commit. Without it, the intents stay
-        pending.
+        """Releases all groups here and at the voters, over several turns if they are many. `is_settled` says that the changes are
+        stored or will never commit; otherwise the intents stay pending.
         """
         # hot path
         shared = self._shared
@@ -384,9 +358,7 @@ class ParticipantVoting:
 
 
 def renew(tools: Tools, frames: list[Frame]) -> None:
-    """Renews the leases under which transactions hold groups of keys. Each `Frame` has one such lease, which is renewed at
-    this node and at the other owners in `Frame.voters`. Each of these owners gets one message for all its leases.
-    """
+    """Renews the leases of these frames, at this node and by one message to each voter."""
     tools.voter.renew([each.lease for each in frames])
     ballots = defaultdict[NodeId, list[bytes]](list)
     for frame in frames:

@@ -69,13 +69,7 @@ class Means(Struct):
 
 
 class Attempt(Struct, LeasedKey, eq=False):
-    """One try to run the first *steps* (updates, MULTIs or scripts) in the queue of a key, under the lease that the key's
-    owners have granted for them. The attempt also receives the outcomes of its own read and write of that key.
-
-    Each owner's *grant* of the lease carries the checksum of that owner's record, so equal checksums can replace a read. A
-    *route* is one way to run the steps, such as with or without a read or Paxos (routes.py). Steps that need the full Paxos
-    protocol are handed to a *proposer* (consensus/proposer.py).
-    """
+    """One attempt, which is also the sink of its own read and write of the key."""
 
     _means: Means
     _queue: KeyQueue
@@ -95,11 +89,7 @@ class Attempt(Struct, LeasedKey, eq=False):
     _failure: Failure | None = None  # the failure of one of the writes
 
     def begin(self) -> None:
-        """Begins the attempt, and chooses a route for the steps.
-
-        If the newest step has a write barrier, the attempt first waits for that barrier. A *write barrier* is a request by
-        which the other owners confirm that this node has all their earlier plain SETs.
-        """
+        """Chooses a route for the steps, after the write barrier of the newest step if it has one."""
         # hot path
         running = self._queue.running
         barrier = running[-1].barrier if running else None
@@ -118,9 +108,6 @@ class Attempt(Struct, LeasedKey, eq=False):
         self._take_route()
 
     def _take_route(self) -> None:
-        """Chooses a route, and starts the steps on it. The choice depends on what the steps need, and on the checksums in the
-        grants.
-        """
         # hot path
         means = self._means
         queue = self._queue
@@ -159,10 +146,7 @@ class Attempt(Struct, LeasedKey, eq=False):
             means.keys.ask_owners(self)
 
     def _finding(self, own: bytes | None) -> Finding:
-        """Returns what the grants show about the key, for example that the owners' records differ. The caller has already
-        found that the grants cannot replace a read. `own` is the checksum that this node would report in a grant, or None if
-        its record is not in memory.
-        """
+        """Returns what grants that are no read show about the key. `own` is the checksum that this node's grant would have."""
         lease = self._lease
         told = {own, *lease.told}
         if IN_GROUP in told:
@@ -180,11 +164,8 @@ class Attempt(Struct, LeasedKey, eq=False):
         self._means.proposers.start(self._queue, is_read, self._end)
 
     def _linearize(self) -> None:
-        """Raises the consistency level of the key's steps to linearizable, and ends the attempt so that the steps get a new
-        lease at that level.
-
-        A script keeps its level. If the first step is a script, the attempt hands the steps to a proposer instead of ending.
-        The proposer finds out whether the script needs the linearizable level.
+        """Raises the steps to the linearizable level, and ends the attempt so that they get a new lease. A script keeps its
+        level. If one comes first, a proposer takes over instead, and finds out whether the script needs that level.
         """
         queue = self._queue
         for each in (*queue.running, *queue.waiting):
@@ -197,8 +178,8 @@ class Attempt(Struct, LeasedKey, eq=False):
             self._propose(is_read=False)
 
     def _ask_all(self) -> None:
-        """Reads the key at all owners, because the owners that have answered so far may have evicted the key or its last
-        change (S7). If a step may use other keys too, the steps go to a proposer instead.
+        """Reads the key at all owners, because those that have answered may have evicted it or its last change (S7). If a step
+        may use other keys too, a proposer takes over instead.
         """
         keys = self._means.keys
         self.is_remnant = keys.has_lost_last_write(self._lease)
@@ -210,11 +191,8 @@ class Attempt(Struct, LeasedKey, eq=False):
     # -- the route of updates that merge
 
     def _merge(self, found: bytes, local: bytes | None = None) -> None:
-        """Merges this node's record with `found`, the record that a read has returned from other owners. Then runs the steps
-        on the merged record, and writes the result.
-
-        `local` is this node's record, if the caller has just checked that the record is in memory and not linearizable. With
-        None, the method looks the record up.
+        """Runs the steps on the merge of this node's record and `found`, which a read has returned, and writes the result.
+        `local` is this node's record, if the caller has just checked that it is in memory and not linearizable.
         """
         # hot path
         means = self._means
@@ -246,11 +224,8 @@ class Attempt(Struct, LeasedKey, eq=False):
         means.shared.fibers.start(self._run_and_write, local, working_copy, batch)
 
     def _ordinary_record(self, found: bytes) -> bytes | None:
-        """Returns this node's record of the key, or None if the steps cannot run on it now. `found` is the record that other
-        owners have sent.
-
-        If this node's record is not in memory, the method starts to load it, and `_merge` is called again afterwards. If
-        either record is linearizable, the method raises the steps to the linearizable level.
+        """Returns this node's record of the key, or None if the steps cannot run on it now. In that case, it either loads the
+        record and calls `_merge` again, or raises the steps to the linearizable level.
         """
         shared = self._means.shared
         if (local := shared.store.find(self.slot, self.row_key)) is None:
@@ -286,12 +261,8 @@ class Attempt(Struct, LeasedKey, eq=False):
             self._confirm(record, after)
 
     def _confirm(self, record: bytes, after: bytes) -> None:
-        """Makes sure that W owners have the `record` that the steps have read, since the replies depend on it (R2). If fewer
-        owners may have it, the method writes it back. Otherwise the method ends the attempt, unless a write is under way.
-
-        `after` is the record after the steps. If the steps have changed the record, their own write usually makes the
-        write-back needless. The exception is steps on single members of a collection, because their write has only the
-        changed members.
+        """Writes back the `record` on which the replies depend, if fewer than W owners may have it (R2). Otherwise it ends the
+        attempt, unless a write is under way. The steps' own write makes this needless, unless it has only some members.
         """
         keys = self._means.keys
         if record and keys.is_on_too_few(self) and ((names := self.names()) is not None or after is record):
@@ -301,18 +272,14 @@ class Attempt(Struct, LeasedKey, eq=False):
             self._end(DONE)
 
     def _recover(self, fault: PageUnreadable) -> None:
-        """Asks for the repair of a damaged disk page of the key's collection. After the repair, the steps begin again (S4).
-        That is safe because no step has had an effect yet.
-        """
+        """Has a damaged page of the key's collection repaired, and then begins again, as no step has had an effect yet (S4)."""
         self._queue.forget_outcomes()
         self._means.shared.loader.recover(fault, partial(self._end, AGAIN), partial(self.failed, 0))
 
     # -- the end
 
     def _end(self, ending: Ending) -> None:
-        """Passes the result of the attempt, `ending`, to the callback `Means.then`. If the steps have written without Paxos,
-        the method first makes sure that the lease has lasted until the write was stored (leases/fence.py).
-        """
+        """Passes `ending` to `Means.then`. A write without Paxos first has to pass the fence (leases/fence.py)."""
         # hot path
         lease = self._lease
         if ending.needs_fence and not lease.is_safe() and lease.is_exact and ending.written and ending.failure is None:

@@ -2,7 +2,7 @@
 
 A *line* is the queue of one node's commands that wait for the same thing in one key. waiters.py has the other side, and the
 messages. A line counts for some seconds after its node has reported it, or after its node and this owner have agreed on the
-digest of all their lines.
+digest of all their lines. Its *ticket* is the stamp at which its first command arrived.
 """
 
 from __future__ import annotations
@@ -36,9 +36,7 @@ STIRRED = 0  # as the ticket of a Wake: the key has no members, but a command wo
 
 
 def digest_of(line: Line) -> int:
-    """Returns a hash of a *line*, which describes one node's blocked commands that wait for the same thing in one key. A line
-    without commands has the hash 0. Callers combine the hashes of several lines by XOR.
-    """
+    """Returns the hash of a line, which is 0 for one without commands. The hashes of several lines are combined by XOR."""
     return line.length and xxh3_64_intdigest(
         b"%b %d %d %b" % (line.role.encode(), line.ticket, line.length, line.row_key)
     )
@@ -56,13 +54,7 @@ class _Heard(NamedTuple):
 
 
 class AwaitedKeys:
-    """Tracks which nodes have blocked commands on the keys that this node owns, and wakes those commands. `wake_own` is
-    called to wake this node's own commands.
-
-    A *line* is the queue of one node's commands, such as BLPOP, that wait for the same thing in one key. Its *ticket* is the
-    timestamp at which its first command arrived. A wake-up with the special ticket STIRRED says that the key has nothing for
-    the line, but that a command might still get an answer, such as WRONGTYPE.
-    """
+    """The lines that wait for keys of this owner. `wake_own` wakes those of this node."""
 
     def __init__(self, shared: SharedState, wake_own: Callable[[list[Line]], None]) -> None:
         self._peers = shared.peers
@@ -93,8 +85,8 @@ class AwaitedKeys:
                 self._peers.post_over_any_link(link.peer, Wake([], message.digest, message.question, moved))
 
     def moved(self) -> list[bytes]:
-        """Returns the row keys of the streams whose last id may have changed since their blocked readers began to wait. On
-        such a stream, a new XREAD with `$` cannot simply wait for the same id as those readers.
+        """Returns the row keys of the streams whose last id may have changed since their readers began to wait. On such a stream,
+        a new XREAD with `$` cannot simply wait for the same id as those readers.
         """
         return [*self.changed, *(row_key for row_key, at_ms in self._moves_ms.items() if at_ms <= self._now.wall_ms)]
 
@@ -123,9 +115,7 @@ class AwaitedKeys:
                 self._unsettled.pop(line.row_key, None)
 
     def is_spoken_for(self, slot: int, row_key: bytes, role: str) -> bool:
-        """Returns whether the commands that already wait for this key will take all its members. That is so if this node's
-        record has members of the data type `role`, and at least as many commands wait for that type.
-        """
+        """Returns whether the key has members of the type `role`, and at least as many commands already wait for them."""
         earlier = sum(line.length for _, line in self._lines_for(row_key) if line.role == role)
         return bool(earlier) and 0 < self._count(state_of(self._store.find(slot, row_key) or b""), role) <= earlier
 
@@ -139,9 +129,7 @@ class AwaitedKeys:
         return reading.fields_in(KINDS[role], state, wall_ms).count if is_there else 0
 
     def wake(self) -> None:
-        """Wakes the blocked commands, on this node and on others, whose keys have just changed and may now have something for
-        them.
-        """
+        """Wakes the lines, on this node and on others, whose keys have just changed and may now have something for them."""
         by_node: defaultdict[NodeId, list[Line]] = defaultdict(list)
         changed = list(self.changed)
         self.changed.clear()
@@ -183,11 +171,8 @@ class AwaitedKeys:
     def _for_entries(
         self, row_key: bytes, record: bytes, lines: list[tuple[NodeId, Line]]
     ) -> list[tuple[NodeId, Line]]:
-        """Returns those of the `lines` that have to be woken for the stream in `record`, each with its node.
-
-        These are all lines of XREAD for which the stream has new entries. Of each consumer group with new entries, only the
-        line with the earliest ticket is woken. If the stream is gone, as after an expiry, the lines are returned with the
-        ticket STIRRED.
+        """Returns the lines to wake for a stream: all those of XREAD that have new entries, and the earliest line of each
+        consumer group that has some. If the stream is gone, as after an expiry, the lines get the ticket STIRRED.
         """
         state = state_of(record)
         wall_ms = self._now.wall_ms
@@ -223,9 +208,7 @@ class AwaitedKeys:
         return [min(served)[1:], *stirred] if served else stirred
 
     def _review(self) -> float:
-        """Repeats the wake-ups that may have been lost, and forgets the lines that their nodes have not confirmed in time. It
-        does so once in TELL_MS, and returns when to run next.
-        """
+        """Repeats the wake-ups that may have been lost, and forgets unconfirmed lines. Returns when to run next."""
         if self._now.now_ms < self._review_ms:
             return self._review_ms if self.heard else inf
         self._review_ms = self._now.now_ms + TELL_MS

@@ -36,12 +36,7 @@ BUNDLED_BYTES_MAX = 4096  # A larger command is not bundled.
 
 
 class Bundling:
-    """Collects the commands on contended keys into bundles, and sends each bundle to the first owner of its key. If all
-    owners do so, the key's lease no longer moves between them.
-
-    A *step* is one update, MULTI or script that runs under the lease of its key. A *bundle* is the steps on one key from one
-    iteration of the event loop, which run as a single step. `run_here` runs a step at this node in the usual way.
-    """
+    """Collects the commands on contended keys into bundles. `run_here` runs a step at this node in the usual way."""
 
     def __init__(self, shared: SharedState, forwarding: Forwarding, keys: LeasedKeys, run_here: Run) -> None:
         self._peers = shared.peers
@@ -55,12 +50,8 @@ class Bundling:
         self._unsent: dict[bytes, _Sent] = {}  # by row key
 
     def note_queued(self, queue: KeyQueue, other_queues: int) -> None:
-        """Marks a key as contended if enough steps in its `queue` have waited together while another node held the lease. At
-        least one of the steps has to need Paxos.
-
-        `other_queues` is the number of other keys with waiting steps at this node. Each of them raises the threshold by one.
-        A node with many such keys would gain little from bundles, because it already sends the Paxos messages of different
-        keys together.
+        """Marks a key as contended if enough steps, one of them deciding, have waited together for another node's lease. Each of
+        the `other_queues` of this node raises the threshold by one, because different keys already share their messages.
         """
         if len(queue.waiting) < CONTENDED_STEPS_MIN + other_queues or not queue.may_decide or queue.bucket.grouped:
             return
@@ -80,10 +71,7 @@ class Bundling:
         return first != self._peers.me and first not in self._topology.slow
 
     def takes(self, name: bytes, row_key: bytes, waiting: Waiting, bucket: Bucket) -> bool:
-        """Adds a step on a contended key to the key's next bundle, and returns True. Returns False if the step cannot be
-        bundled. For example, the step may be slow or large, may come from another node, or may have an unsuitable consistency
-        level.
-        """
+        """Adds a step on a contended key to the key's next bundle. Returns False if the step cannot be bundled."""
         # hot path
         step = waiting.step
         if not (step.is_brief and step.name == COMMANDS and waiting.level in (RAISED_QUORUM, QUORUM, STRONG)):
@@ -114,9 +102,7 @@ class Bundling:
             self.take_back(sent, 0)
 
     def take_back(self, sent: _Sent, first: int) -> None:
-        """Stops bundling the key of the bundle `sent`. Runs the bundle's steps from the index `first` on at this node, one by
-        one.
-        """
+        """Stops bundling the key of `sent`, and runs its steps from the ordinal `first` on at this node, one by one."""
         self._forget(sent.name)
         for each in sent.steps[first:]:
             self._run_here(each.key, each.step, each.asked, each.sink, each.index, sent.bucket)
@@ -124,9 +110,7 @@ class Bundling:
 
 @dataclass(eq=False, slots=True)
 class _Sent(Sink):
-    """A bundle of commands on one key, which an owner of the key runs together. Receives the outcome of the bundle, and
-    passes each command its reply.
-    """
+    """A bundle and its sink, which passes each command its reply."""
 
     _bundling: Bundling
     name: bytes
@@ -135,9 +119,7 @@ class _Sent(Sink):
     steps: list[Waiting]
 
     def is_abandoned(self, index: int) -> bool:
-        """Returns whether any command in the bundle may have been given up by its client. If so, the owner refuses the whole
-        bundle, and this node then handles the commands one by one.
-        """
+        """Returns whether any of its commands is abandoned. The owner then refuses the bundle, and this node takes it back."""
         return any(each.sink.is_abandoned(each.index) for each in self.steps)
 
     def replied(self, index: int, reply: bytes) -> None:

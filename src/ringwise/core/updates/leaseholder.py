@@ -52,13 +52,7 @@ PASS_LOCKS = frozenset({DECIDE, HAS_PLACED, MARK, READ_LATEST})
 
 
 class Leaseholder:
-    """Keeps this node's queues of *steps* (updates, MULTIs or scripts), and runs the steps under leases that the owners
-    grant. There is one queue for each key in use, or for each *group*, the keys that share a hash tag.
-
-    An *attempt* runs the first steps of a queue once. A step that has to leave its queue, perhaps for another node, goes back
-    to the callback `run`. In a *grouped bucket*, all keys form one group. The lease of such a group is *kept* between
-    attempts until another node wants it.
-    """
+    """This node's queues, one for each key or group in use. A step that has to leave its queue goes back to `run`."""
 
     def __init__(
         self,
@@ -108,9 +102,7 @@ class Leaseholder:
             self._leases.acquire(lease, first.level)
 
     def join(self, queue: KeyQueue, waiting: Waiting, is_wide: bool) -> None:
-        """Adds a step to the existing queue of its key or group. If the queue is idle and has a kept lease, an attempt begins
-        soon.
-        """
+        """Adds a step to an existing queue. If the queue is idle and has a kept lease, an attempt begins in this turn."""
         if type(step := waiting.step) is StepWithReceipt and step.step.name == BUNDLE:
             self._bundling.note_contended(queue.row_key)
         queue.add(waiting, is_wide)
@@ -125,9 +117,7 @@ class Leaseholder:
         return name in self.by_name and not self.by_name[name].lease.owners
 
     def has_step_from(self, until_ms: float) -> bool:
-        """Returns whether any step that arrived by the time `until_ms` is still unanswered. Also returns True while any
-        operation waits for a transaction's lock.
-        """
+        """Returns whether a step that arrived by `until_ms` is unanswered, or any operation waits for a transaction's lock."""
         firsts = (each for queue in self.by_name.values() for each in (queue.running or queue.waiting)[:1])
         return self._locked.has_waiting or any(each.arrived_ms <= until_ms for each in firsts)
 
@@ -139,8 +129,8 @@ class Leaseholder:
     # -- getting the lease
 
     def _begin(self, queue: KeyQueue) -> None:
-        """Asks for the next lease for a queue that holds none. If no step waits, the queue is removed instead. The queue is
-        also removed if this node no longer owns the key, and its steps then go back to `run`.
+        """Asks for the next lease of a queue that holds none. The queue is removed instead if no step waits, or if this node no
+        longer owns the key. Its steps then go back to `run`.
         """
         queue.keep(0)
         is_owner = self._me in self._topology.serving[queue.slot] and queue.row_key[:BUCKET_BYTES] in self._live
@@ -152,11 +142,7 @@ class Leaseholder:
             self._run(each.key, each.step, each.asked, each.sink, each.index, queue.bucket)
 
     def _ask_owners(self, queue: KeyQueue) -> None:
-        """Asks a majority of the owners for the lease that the queue's first step needs.
-
-        If that step only reads a group, it is first tried without a lease. While a script runs KEYS or SCAN on the bucket,
-        the request may be put off, so that the script can finish.
-        """
+        """Asks for the lease that the first step needs, unless that step only reads a group, or a KEYS or SCAN keeps it back."""
         # hot path
         first = queue.waiting[0]
         if queue.is_wide and queue.needs == NOTHING and first.step.only_reads:
@@ -168,9 +154,7 @@ class Leaseholder:
             self._leases.acquire(queue.lease, first.level, False, self._prepare_for(queue, first))
 
     def _prepare_for(self, queue: KeyQueue, first: Waiting) -> Prepare | None:
-        """Returns the Paxos prepare message to send along with the request for the lease, which saves a round trip. Returns
-        None unless the step `first` needs Paxos, and uses only a single key. Also returns None in a grouped bucket.
-        """
+        """Returns the prepare to send with the request for the lease, or None unless `first` is an agreed step on one key."""
         # hot path
         step = first.step
         bucket = queue.bucket
@@ -182,10 +166,8 @@ class Leaseholder:
         return Prepare(first.key, bucket.row_key(first.key), settled, first.level.synced, receipt)
 
     def _is_kept_back(self, queue: KeyQueue) -> bool:
-        """Returns whether the queue's steps should wait until a script has finished its KEYS or SCAN on their bucket (R17).
-
-        The steps wait for at most half a request timeout. They do not wait at all if the script may need one of them in order
-        to finish, such as the step that records its commit.
+        """Returns whether the steps should wait for a script's KEYS or SCAN on their bucket (R17). They wait for at most half a
+        request timeout, and not at all if the script may need one of them, such as the step that writes its decision.
         """
         now_ms = self._now.now_ms
         has_time = now_ms - queue.waiting[0].arrived_ms < self._config.request_timeout_ms / 2
@@ -193,8 +175,8 @@ class Leaseholder:
         return has_time and not is_needed and self._keys.acceptor.phantoms.keeps_back(queue.row_key, now_ms)
 
     def _try_without_grants(self, queue: KeyQueue) -> None:
-        """Begins an attempt without a lease, at the end of this iteration of the event loop. For that, all waiting steps must
-        only read, and the group must have no unfinished Paxos round. Otherwise the method asks for the lease as usual.
+        """Begins an attempt without grants later in this turn, if all waiting steps only read and the group has no open step.
+        Otherwise it asks for the lease as usual.
         """
         keys = self._keys
         lease = queue.lease
@@ -217,9 +199,7 @@ class Leaseholder:
     # -- attempts
 
     def _begin_attempt(self, lease: Lease, is_granted: bool = True) -> None:
-        """Begins an attempt with the first steps of the lease's queue. If the lease was not granted, it asks for the lease
-        again.
-        """
+        """Begins an attempt with the first steps of the lease's queue, or asks again if the lease was not granted."""
         # hot path
         queue = self.by_name[lease.row_key]
         if lease.was_queued:
@@ -234,9 +214,7 @@ class Leaseholder:
         Attempt(self._means, queue, lease, queue.key, queue.slot, queue.row_key, queue.bucket, lease.level).begin()
 
     def _refuses_without_majority(self, queue: KeyQueue) -> bool:
-        """Refuses the waiting steps that need the majority which the queue's lease has not found (R23). Returns whether there
-        were any.
-        """
+        """Refuses the waiting steps that need the majority which their lease lacks (R23). Returns whether there were any."""
         level = queue.lease.level
         if queue.bucket.agreed(level) is level:
             return False
@@ -249,9 +227,7 @@ class Leaseholder:
         return bool(refused)
 
     def _end_attempt(self, queue: KeyQueue, ending: Ending) -> None:
-        """Handles the end of an attempt: releases or keeps the lease, answers the attempt's steps, and goes on with the next
-        steps in the queue. If `ending` says that the steps have to run again, they get a new lease instead of an answer.
-        """
+        """Releases or keeps the lease, answers the attempt's steps unless they have to run again, and goes on with the queue."""
         # hot path
         lease = queue.lease
         failure = ending.failure
@@ -293,10 +269,8 @@ class Leaseholder:
             self._shared.abandoned.resume(sink, waiting.index, again)
 
     def _fail(self, queue: KeyQueue, steps: list[Waiting], ending: Ending, failure: Failure) -> None:
-        """Handles the steps of an attempt that has failed. Usually each step gets the failure as its answer.
-
-        If the outcome of the write is unknown, an `Inquiry` first tries to find out whether the write has taken effect. If
-        this node's record is too far behind, the steps of this node's own clients are forwarded to another owner.
+        """Gives the steps of an attempt their failure. If the outcome is unknown, an `Inquiry` first tries to find it out. If
+        this node's record is too far behind, the steps of its own clients are forwarded to another owner.
         """
         for each in steps:
             if type(each.outcome) is Abandoned:
@@ -333,9 +307,8 @@ class Leaseholder:
             self._kept_deadlines.note_new()
 
     def _use_kept_lease(self, queue: KeyQueue) -> None:
-        """Begins the next attempt under a kept lease. The attempt begins at the end of this iteration of the event loop, so
-        that it includes all steps that arrive until then. If the lease cannot serve those steps any more, it is released and
-        requested anew.
+        """Begins the next attempt under a kept lease, late in this turn so that it includes all steps that arrive until then. If
+        the lease cannot serve these steps, it is released and requested anew.
         """
         lease = queue.lease
 
@@ -351,9 +324,7 @@ class Leaseholder:
         self._turn.later(go_on)
 
     def give_up_lease(self, name: bytes) -> None:
-        """Stops keeping the lease of a grouped bucket. The lease is released at once if no attempt runs, and otherwise after
-        the present attempt.
-        """
+        """Releases the kept lease of a grouped bucket, at once if no attempt runs, and otherwise after that attempt."""
         if (queue := self.by_name.get(name)) is not None:
             queue.lease.keep(False)
             if self._kept.pop(name, None) is not None:

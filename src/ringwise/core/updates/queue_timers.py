@@ -22,9 +22,7 @@ KEY_IS_BUSY = "other updates have held the key for a request timeout, nothing wa
 
 
 class QueueTimers:
-    """Renews the leases of this node's queues, and enforces the deadlines of the steps in them. A *step* is an update, a
-    MULTI or a script. Each *queue* has the steps that wait for the lease of one key, or of one group of keys.
-    """
+    """Renews the leases of this node's queues, and enforces the deadlines of their steps."""
 
     def __init__(
         self,
@@ -46,9 +44,7 @@ class QueueTimers:
         self.deadlines = self._timers.watch(queues, self._renewal_ms, self._check)
 
     def _check(self, queue: KeyQueue) -> float:
-        """Renews a queue's lease if that is due, and refuses its steps that have waited too long. Returns when to check the
-        queue next.
-        """
+        """Renews a queue's lease if that is due, and refuses its late steps. Returns when to check the queue next."""
         now_ms = self._now.now_ms
         renewal_ms = self._renewal_ms
         lease = queue.lease
@@ -69,10 +65,8 @@ class QueueTimers:
         return min(due_ms, now_ms + self._progress_ms, self._timers.first(usual_deadline_ms), *deadlines_ms)
 
     def _wait_for_progress(self, queue: KeyQueue, waited_ms: float) -> None:
-        """Extends the deadlines of a queue's steps, which have waited for up to `waited_ms`.
-
-        The steps get one extension if another node holds the lease. They get further extensions while the key keeps changing,
-        since the lease is then being passed on. Those extensions end after QUEUED_TIMEOUTS request timeouts.
+        """Extends the deadlines of a queue's steps once if another node holds the lease. They get further time, up to
+        QUEUED_TIMEOUTS, while the key keeps changing, since the lease is then being passed on.
         """
         now_ms = self._now.now_ms
         timeout_ms = self._config.request_timeout_ms
@@ -95,10 +89,8 @@ class QueueTimers:
             each.sink.failed(each.index, too_few(len(queue.lease.owners), 1) if is_silent else Busy(KEY_IS_BUSY))
 
     def _refuse_abandoned(self, queue: KeyQueue) -> None:
-        """Refuses the waiting steps that their clients may have given up (R22).
-
-        A slow node extends its own deadlines. Without this check, it would keep a step that another node has forwarded for
-        longer than that node waits. With the check, that node gets the refusal in time, and can send the step again.
+        """Refuses the waiting steps that are abandoned (R22). A slow node extends its own deadlines, and would otherwise keep a
+        forwarded step for longer than its sender waits. The refusal lets that node send the step again in time.
         """
         abandoned = [each for each in queue.waiting if each.is_abandoned()]
         queue.drop(abandoned)

@@ -63,11 +63,5 @@ _ROUTES = {
 
 
 def choose_route(need: Need, finding: Finding) -> Route:
-    """Returns the way in which this node runs the queued updates of a key once it has the key's lease, for example with or
-    without a read or Paxos.
-
-    `need` says what the updates require. `finding` says what the owners have reported about their records when they granted
-    the lease.
-    """
     # hot path
     return _ROUTES[finding][need]

@@ -47,9 +47,7 @@ class _NoClient(NullSink):
 
 
 class Updates:
-    """Runs steps if this node owns their key, and otherwise forwards them to an owner. A *step* is an update, a MULTI or a
-    script, which runs under the lease of its key. Keys with the same hash tag form a *group*, and share one lease.
-    """
+    """Runs steps if this node owns their key, and otherwise forwards them to an owner."""
 
     def __init__(
         self, shared: SharedState, forming: Forming, forwarding: Forwarding, keys: LeasedKeys, resolve: Resolve
@@ -79,12 +77,10 @@ class Updates:
         bucket: Bucket | None = None,
         arrived_ms: float = 0.0,
     ) -> None:
-        """Queues a step for its key, or forwards the step if this node is no owner. Without a bucket, the default one is
-        used.
+        """Queues a step for its key, or forwards it. Without a bucket, the default one is used.
 
-        The outcome is one later call of a method of `sink`, with `index` as an argument. The method is `updated` for a
-        changed value, `replied` for a step that runs commands, or `failed`. `arrived_ms` is given for a step that comes again
-        after it has waited for a lock or for the disk. It is the time at which that step first arrived.
+        The outcome is one later call of the sink: `updated` for a changed value, `replied` for commands, or `failed`. A step that
+        comes again after a wait for a lock or for the disk has the time of its first arrival in `arrived_ms`.
         """
         # hot path
         bucket = bucket or self._buckets.home
@@ -142,9 +138,8 @@ class Updates:
                 self.leaseholder.join(queue, waiting, is_wide)
 
     def _waits_for_lock(self, waiting: Waiting, group: bytes, bucket: Bucket) -> bool:
-        """Holds a step back if a transaction has locked its group, and returns True. The step then runs when the lock ends
-        (R20). If too many steps wait already, the method refuses the step, and also returns True. Returns False if the caller
-        can run the step now.
+        """Returns False if the step can run now. Otherwise a transaction has locked its group, and the step runs when the lock
+        ends (R20), or is refused because too many steps wait already.
         """
         step = waiting.step
         slot = bucket.slot_of(waiting.key)
@@ -163,7 +158,5 @@ class Updates:
         return self._locked.delays_step(slot, group, step.only_reads, again)
 
     def finish(self, key: bytes, level: Level, bucket: Bucket) -> None:
-        """Applies the changes that owners have accepted in Paxos for the key's group, but have not stored yet. The method
-        does so by running an empty step, since each step on a group first finishes such changes.
-        """
+        """Finishes the pending changes of the key's group, by an empty step, since each step on a group does that first."""
         self.run(key, _EmptyStep(READ_LATEST, (), key, is_several=True), level, _NoClient(), 0, bucket)

@@ -50,9 +50,8 @@ class Waiter(Protocol):
     def bucket(self) -> Bucket: ...
 
     def roles(self) -> Sequence[str]:
-        """Returns one string for each of the command's keys, which says what the command waits for there. For a collection,
-        the string is the content type, such as that of a list. For a stream, it describes the wanted entries
-        (core/data/types/or_stream.py).
+        """Returns what the command waits for in each of its keys: the content type of a collection, or a description of the
+        wanted entries of a stream (core/data/types/or_stream.py).
         """
 
     def wake(self) -> None:
@@ -92,13 +91,7 @@ class _Question(Struct):
 
 
 class Waiters:
-    """Keeps the *waiters*, the blocked commands of this node, in lines, and tells the owners of the keys about these lines.
-    An owner sends a *wake-up* for a line when the key may have something for it.
-
-    A *line* is the queue of the commands that wait for the same thing in one key. A command's *ticket* is the timestamp of
-    its arrival. A line is *quiet* if it has waited for a while without a wake-up, so a new command can join it without first
-    trying to run.
-    """
+    """Keeps the blocked commands of this node in lines, and tells the owners of the keys about these lines."""
 
     def __init__(self, shared: SharedState) -> None:
         self._peers = shared.peers
@@ -129,10 +122,8 @@ class Waiters:
         self._enter(waiter, lines, ticket)
 
     def add_if_quiet(self, waiter: Waiter) -> bool:
-        """Adds a new command as a waiter if the lines of all its keys are quiet, and returns whether it has done so.
-
-        The command then need not try to run first. It would find nothing, because the owners would have sent a wake-up after
-        any change of those keys.
+        """Adds a new command if the lines of all its keys are quiet, and returns whether it has. The command then need not try to
+        run first, because the owners would have woken the lines after any change of those keys.
         """
         lines = []
         for wanted in _wanted_by(waiter):
@@ -144,12 +135,11 @@ class Waiters:
         return True
 
     def add_at_ends(self, waiter: Waiter, then: Callable[[list[str] | None], None]) -> bool:
-        """Adds a new XREAD with the id `$` as a waiter, without first running it, and returns True. Returns False, and adds
-        nothing, unless each of its keys has a quiet line and the cluster has a single data centre.
+        """Adds a new XREAD with the id `$` without first running it. Returns False, and adds nothing, unless each of its keys has
+        a quiet line and the cluster has a single data centre.
 
-        Those lines wait for entries after certain ids. The method asks the owners whether these ids are still the last ones
-        of the streams. If so, `then` later gets the list that `Waiter.roles` has to return for the command. Otherwise `then`
-        gets None, and the command has to run after all.
+        If the owners confirm that the streams still end where these lines wait, `then` later gets the command's `Waiter.roles`.
+        Otherwise it gets None, and the command has to run after all.
         """
         heads = waiter.bucket.heads
         readers = self._quiet_readers
@@ -208,16 +198,13 @@ class Waiters:
                 self._vacant[line] = now_ms
 
     def _is_watched(self, line: _Line) -> bool:
-        """Returns whether enough owners of the line's key have confirmed that they know the line. That takes a majority, and
-        at least two owners. One owner is not enough, because it might coordinate a plain SET of the key, and would then send
-        no wake-up.
+        """Returns whether a majority of the owners, and at least two, have confirmed that they know the line. One owner is not
+        enough, because it might coordinate a plain SET of the key, and would then send no wake-up.
         """
         return len(self._agreed.intersection(line.owners)) > max(1, len(line.owners) // 2)
 
     def is_late(self, waiter: Waiter) -> bool:
-        """Returns whether a new command has to queue behind earlier waiters instead of running at once. That is so if this
-        node owns one of the command's keys, and the earlier waiters will take all members of that key.
-        """
+        """Returns whether a new command has to queue, because earlier waiters will take all members of one of its keys here."""
         return bool(self._owned.heard) and any(self._owned.is_spoken_for(*each) for each in _wanted_by(waiter))
 
     # -- owners
@@ -231,11 +218,8 @@ class Waiters:
         self._wake(message.lines)
 
     def _wake(self, woken: list[Line]) -> None:
-        """Handles an owner's wake-ups, one for each line in `woken`.
-
-        A wake-up usually names the ticket of one command, which is woken only if it is still the first of its line. So the
-        duplicates from other owners have no effect. A line of XREADs is woken as a whole. The special ticket STIRRED wakes
-        the commands that have not tried to run yet.
+        """Wakes the command whose ticket each line names, if it is still the first, so that duplicates have no effect. A line of
+        XREADs is woken as a whole. The ticket STIRRED wakes the commands that have not tried to run yet.
         """
         for slot, row_key, role, ticket, _ in woken:
             if (line := self._lines.get((slot, row_key, role))) is None:
@@ -281,9 +265,7 @@ class Waiters:
         self._timer.at(self._review_ms)
 
     def _compare(self) -> None:
-        """Sends each owner a hash of this node's lines on that owner's keys, so that the owner can confirm that it knows them
-        all. An owner that has not confirmed the previous hash first gets all those lines again.
-        """
+        """Sends each owner the digest of its lines. One that has not confirmed the last digest first gets all lines again."""
         self._digests = {owner: digest for owner, digest in self._digests.items() if digest}
         doubtful = self._asked.keys() & self._digests
         self._asked = dict(self._digests)
@@ -300,9 +282,7 @@ class Waiters:
     # -- turns
 
     def seal(self) -> None:
-        """Tells the owners which lines have changed since the last call. Also sends wake-ups for the keys that this node owns
-        and that have changed since then. Runs at the end of an iteration of the event loop.
-        """
+        """At the end of a turn, tells the owners which lines have changed, and wakes the lines of this node's changed keys."""
         if self.untold:
             self._tell()
         if self.changed:
@@ -324,8 +304,8 @@ class Waiters:
         return min([self._review_ms if self._lines else inf, *(each.until_ms for each in self._questions.values())])
 
     def _line_up_anew(self) -> None:
-        """Rebuilds all lines after a change of topology, because keys may have other owners or other row keys. The waiters
-        keep their tickets. The waiters on keys of a dropped bucket are woken.
+        """Rebuilds all lines with the same tickets, because a new topology may have given keys other owners or row keys. The
+        waiters of a dropped bucket are woken.
         """
         places = self._places
         self._places = {}
