@@ -61,8 +61,12 @@ class _AfterLog(Struct):
 class StepAcceptor(VoteTable):
     """This node's Paxos acceptor for the steps on keys. The leaseholder that it answers may be this node."""
 
+    __slots__ = ("__dict__", "_live", "_replica", "_turn", "waiting")
+
     def __init__(self, shared: SharedState, granter: Granter, replica: Replica) -> None:
         super().__init__(shared, granter)
+        self._live = shared.buckets.live
+        self._turn = shared.turn
         self._replica = replica
         self.waiting: deque[_AfterLog] = deque()
         granter.votes = self

@@ -111,16 +111,22 @@ class _AllNames:
 class VoteTable:
     """The part of `StepAcceptor` that remembers its votes, and logs those of each lane in one row."""
 
+    # Python finds only 29 attributes quickly without slots.
+    __slots__ = (
+        "_ceiling", "_clock", "_config", "_dots", "_early", "_floor", "_greatest", "_joint_votes", "_journal", "_now",
+        "_open", "_peers", "_pending_groups", "_rng", "_shared", "_slot", "_store", "_topology", "being_checked",
+        "checks", "got_groups", "granter", "groups", "joint", "load", "logged_ms", "pending", "phantoms", "to_check",
+        "voted_epoch",
+    )  # fmt: skip
+
     def __init__(self, shared: SharedState, granter: Granter) -> None:
         self._shared = shared
         self._peers = shared.peers
         self._topology = shared.topology
-        self._live = shared.buckets.live
         self._store = shared.store
         self._dots = shared.dots
         self._clock = shared.clock
         self._now = shared.now
-        self._turn = shared.turn
         self._config = shared.config
         self._rng = shared.rng
         self._journal = shared.journal
