@@ -467,6 +467,7 @@ class VoteTable:
 
     def _copy_settled(self, name: bytes) -> None:
         if (vote := self.joint.settled.pop(name, None)) is not None:
+            assert name not in self.groups, "a group of a settled joint vote has no votes of its own"
             group = self._add(name, vote.groups[name].slot, vote.proposal.scope)
             ballot = vote.proposal.ballot
             group.promised = group.asked = group.accepted = group.settled = ballot

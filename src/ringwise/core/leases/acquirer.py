@@ -236,7 +236,6 @@ class _Request(Request):
 
     def answer(self, link: Link, message: Answer) -> None:
         """Does nothing. `Leases.receive` takes the grants, because they may come long after the first answer."""
-        return
 
 
 def _fewest(me: NodeId, others: list[NodeId], are_enough: Callable[[Collection[NodeId]], bool]) -> list[NodeId]:

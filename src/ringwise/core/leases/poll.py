@@ -26,12 +26,11 @@ class Polls:
     """The undecided polls of a node."""
 
     def __init__(self, shared: SharedState) -> None:
-        self._peers = shared.peers
+        self.peers = shared.peers
         self._now = shared.now
         self._timers = shared.timers
         self._turn = shared.turn
         self._config = shared.config
-        self.peers = self._peers
         self.topology = shared.topology
         self.open: dict[Poll, Poll] = {}
         self.deadlines = self._timers.watch(self.open, self._config.hedge_ms, self._check)
@@ -43,7 +42,7 @@ class Polls:
         """Sends a poll's question, and returns False if that is impossible. A small one waits for the others of its turn."""
         # hot path
         if poll.shared is None or len(poll.frame) > SHARED_BYTES_MAX:
-            return self._peers.ask(owner, poll, poll.frame)
+            return self.peers.ask(owner, poll, poll.frame)
         self._unsent[owner, poll.shared.is_synced].append(poll)
         self._turn.asked |= turn_end.STEP_QUESTIONS
         return True
@@ -53,16 +52,16 @@ class Polls:
         self._unsent = defaultdict(list)
         for (owner, _), polls in unsent.items():
             for at in range(0, len(polls), SHARED_MAX):
-                request = polls[0] if len(polls) == 1 else _SharedFrame(self._peers, polls[at : at + SHARED_MAX])
-                if not self._peers.ask(owner, request, request.frame):
+                request = polls[0] if len(polls) == 1 else _SharedFrame(self.peers, polls[at : at + SHARED_MAX])
+                if not self.peers.ask(owner, request, request.frame):
                     request.lost(owner)
 
     def _check(self, poll: Poll) -> float:
         """Tells a poll whether it is slow or has timed out, and returns when to check it next."""
         now_ms = self._now.now_ms
-        more_ms = self._peers.timeout_ms * len(poll.frame) / BYTES_A_TIMEOUT
-        slow_ms = poll.started_ms + self._peers.hedge_ms(poll.awaited) + more_ms / 4
-        late_ms = poll.started_ms + self._peers.timeout_ms + more_ms
+        more_ms = self.peers.timeout_ms * len(poll.frame) / BYTES_A_TIMEOUT
+        slow_ms = poll.started_ms + self.peers.hedge_ms(poll.awaited) + more_ms / 4
+        late_ms = poll.started_ms + self.peers.timeout_ms + more_ms
         poll.check(now_ms >= slow_ms, now_ms >= late_ms)
         return self._timers.first(slow_ms, late_ms, now_ms + self._config.hedge_ms)
 

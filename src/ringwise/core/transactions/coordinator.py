@@ -170,6 +170,7 @@ class Attempt:
         """Locks the groups that are expected to be contended (R20), and returns whether it had to wait for another transaction.
         Call it before the attempt holds any group.
         """
+        assert self.own is None and not self._contacts.nodes, "an attempt that waits for a lock holds no group"
         self.has_lock = True
         return self._transactions.locking.lock(self.name, self._bucket, self._lessons.locks)
 

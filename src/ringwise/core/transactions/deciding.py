@@ -56,6 +56,7 @@ class Decision:
         acceptor = self._tools.keys.acceptor
         change = self._change
         frame = self._voting.frames[0]
+        assert frame.groups[0] is self.group, "the key of the decision is locked first"
         self._voting.check_topology()
         if not acceptor.has_promised(change.row_key, frame.lease.ballot):
             raise UnknownOutcome(2, 1, WHOLE_OR_NOT)

@@ -67,6 +67,7 @@ class Participants:
         return oldest is None or self._now.now_ms - oldest.participant.since_ms < self._config.kept_dead_ms * OLD_SHARE
 
     def begin(self, attempt: bytes, bucket: Bucket, terms: Terms, link: Link | None = None) -> Participant:
+        assert attempt not in self.leases, "a first order is served once"
         participant = Participant(self._tools, self._events, self._runner_for, attempt, bucket, terms)
         self.leases[attempt] = _Lease(attempt, participant, link, self._now.now_ms if link else inf)
         self._deadlines.note_new()

@@ -132,6 +132,7 @@ class Leaseholder:
         """Asks for the next lease of a queue that holds none. The queue is removed instead if no step waits, or if this node no
         longer owns the key. Its steps then go back to `run`.
         """
+        assert not queue.lease.is_held, "a queue has at most one attempt"
         queue.keep(0)
         is_owner = self._me in self._topology.serving[queue.slot] and queue.row_key[:BUCKET_BYTES] in self._live
         if queue.waiting and is_owner:
