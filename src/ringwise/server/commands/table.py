@@ -557,7 +557,7 @@ TABLE = CommandTable((
          "Declares the data of a member or machine lost, so that empty nodes take its place: [NAME | MACHINE name | STATUS]"),
     _row("rw.restore", -3, "admin", NO_KEYS, backup.rw_restore,
          "Runs a phase of `ringwise restore`: BEGIN name buckets | NOTES name | ROWS name stream position size bytes | "
-         "COMMIT name stream position note | FORGET name | LOAD name offset size bytes | VERIFY name | "
+         "COMMIT name stream position note | FORGET name | VERIFY name | "
          "END name [users] | BUCKET name source target"),
     _row("rw.undo", -2, "admin", NO_KEYS, backup.rw_undo,
          "Runs a phase of `ringwise undo`: LIST | TOPOLOGY epoch | STAGE [name] flush | RESTORE order | "
