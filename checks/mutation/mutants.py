@@ -65,6 +65,10 @@ FILES = (
     "core/handoff/offers.py",
     "core/handoff/owner_hints.py",
     "core/replication/replica.py",
+    *(
+        f"core/replication/owner/{name}.py"
+        for name in ("arrived_write", "replies", "large_values", "cold_reads", "caches")
+    ),
     "core/local/incoming.py",
     "core/cluster/paxos.py",
     "core/data/causal_context.py",
