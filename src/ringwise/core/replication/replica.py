@@ -34,7 +34,7 @@ from ringwise.core.peers.messages import Read, ReadReply, Sets, Write, WriteRepl
 from ringwise.core.replication.owner.arrived_write import ArrivedWrite
 from ringwise.core.replication.owner.caches import CacheWrites
 from ringwise.core.replication.owner.cold_reads import ColdReads, difference_in_memory
-from ringwise.core.replication.owner.indexing import LARGE_BYTES, Indexing, indexed_at_once
+from ringwise.core.replication.owner.indexing import Indexing
 from ringwise.core.replication.owner.large_values import LargeValues
 from ringwise.core.replication.owner.leased_keys import LeasedWrites, NoteNarrow
 from ringwise.core.replication.owner.linearizable_keys import LinearizableWrites
@@ -85,35 +85,27 @@ class Replica:
     def write(self, link: Link, message: Write, indexed: Chunk | None = None) -> None:
         """Stores the records of a message, and queues the acknowledgement or the refusal.
 
-        A message with large collections first waits for their indexes. It then comes here again, with its chunk in `indexed`.
+        A message with large collections may wait for their indexes. It then comes here again, with its chunk in `indexed`.
         """
         # hot path
         self._shared.requests += 1
         chunk = indexed or decode_chunk(message.chunk)
-        size = 0 if indexed else len(message.chunk)
-        may_wait = size and (size >= LARGE_BYTES or self._indexing.waiting)
-        if may_wait and self._indexing.take(chunk, partial(self.write, link, message)):
-            return
-        if size * indexed_collection.SORTED_SHARE >= indexed_collection.INDEX_FROM_BYTES:
-            chunk = indexed_at_once(chunk)
+        may_be_large = len(message.chunk) * indexed_collection.SORTED_SHARE >= indexed_collection.INDEX_FROM_BYTES
+        if (may_be_large or self._indexing.waiting) and not indexed:
+            if (indexed := self._indexing.index(chunk, len(message.chunk), partial(self.write, link, message))) is None:
+                return
+            chunk = indexed
         if refusal := self._refusal(link, message, chunk) or (message.owner and self._keep_hints(message, chunk)):
             self.replies.refuse_all(link, message, len(chunk.slots), refusal)
             return
-        row_keys = chunk.row_keys
-        if message.span:
-            self._note_narrow(zip(row_keys, chunk.records, strict=True), message.span)
-        if self._leases and type(message) is Sets:
-            self._leased.note_sets(link, message, chunk)
         may_replace = message.epoch >= self._topology.changed_max
-        if UNKNOWN in chunk.bases:  # a hint or a repair
-            self._linearizable.note_offer(chunk)
-            may_replace &= not (self._eviction.has_buckets and is_memory_row(row_keys[0]))
-        if self._guarded and type(message) is Sets:
-            may_replace &= self._guarded.keys().isdisjoint(row_keys)
-        others = self._incoming.store_successors(chunk, message.chunk) if may_replace else range(len(row_keys))
+        if message.span or UNKNOWN in chunk.bases or ((self._leases or self._guarded) and type(message) is Sets):
+            may_replace &= self._note_unusual(link, message, chunk)
+        # The usual case: the records were made from this node's own, and replace them. The others need a look.
+        others = self._incoming.store_successors(chunk, message.chunk) if may_replace else range(len(chunk.slots))
         reply = WriteReply(message.id, [], [], [], self._granter.term if self._leases else 0)
         if self._pending_groups and type(message) is Sets:
-            reply.pending.extend(self._shared.pending_rows.among(row_keys))
+            reply.pending.extend(self._shared.pending_rows.among(chunk.row_keys))
         if not others or self._write_each(link, message, chunk, others, reply):
             self.replies.queue(link, message, reply)
 
@@ -249,6 +241,22 @@ class Replica:
             write.reply.higher.append((write.ordinal, stamp))
             self._leased.report_contest(write, record, state, stamp)
         self._large.fill_gaps(write, state)
+
+    def _note_unusual(self, link: Link, message: Write, chunk: Chunk) -> bool:
+        """Tells leases and linearizable keys of a message. Returns whether its records may replace their bases unseen."""
+        row_keys = chunk.row_keys
+        is_set = type(message) is Sets
+        is_offer = UNKNOWN in chunk.bases  # a hint or a repair
+        if (
+            message.span
+        ):  # V5: These writes need less than a majority of all owners, and may replace a SET of this node.
+            self._note_narrow(zip(row_keys, chunk.records, strict=True), message.span)
+        if is_offer:
+            self._linearizable.note_offer(chunk)
+        if is_set and self._leases:
+            self._leased.note_sets(link, message, chunk)
+        is_cache_offer = is_offer and self._eviction.has_buckets and is_memory_row(row_keys[0])
+        return not is_cache_offer and (not is_set or self._guarded.keys().isdisjoint(row_keys))
 
     # -- reads
 

@@ -34,11 +34,6 @@ def _indexed(chunk: Chunk) -> Chunk:
     return structs.replace(chunk, records=list(map(indexed_if_large, chunk.records)))
 
 
-def indexed_at_once(chunk: Chunk) -> Chunk:
-    """Returns a chunk that is too small for a worker, with the indexes that its collections need."""
-    return _indexed(chunk) if chunk.records and may_be_large(chunk.records) else chunk
-
-
 class Indexing:
     def __init__(self, shared: SharedState) -> None:
         self._store = shared.store
@@ -47,11 +42,14 @@ class Indexing:
         self.waiting: list[_Waiting] = []
         self._unindexed: deque[tuple[_Waiting, list[Callable[[], None]]]] = deque()  # A worker has the first one.
 
-    def take(self, chunk: Chunk, store: Callable[[Chunk], None]) -> bool:
-        """Delays a write that has large collections, or shares a key with a delayed write, and returns whether it has.
+    def index(self, chunk: Chunk, size_bytes: int, store: Callable[[Chunk], None]) -> Chunk | None:
+        """Returns the chunk with the indexes that its collections need, or None if `store` will get that later."""
+        if (size_bytes >= LARGE_BYTES or self.waiting) and self._delay(chunk, store):
+            return None
+        return _indexed(chunk) if chunk.records and may_be_large(chunk.records) else chunk
 
-        `store` is then called later, with the indexed chunk.
-        """
+    def _delay(self, chunk: Chunk, store: Callable[[Chunk], None]) -> bool:
+        """Delays a write that has large collections, or shares a key with a delayed write, and returns whether it has."""
         for each in self.waiting:
             if each.sent == chunk:
                 each.stores.append(store)

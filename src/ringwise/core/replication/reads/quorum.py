@@ -115,7 +115,7 @@ class ReadQuorum:
             self._ask(batch, node, sorted(ordinals), self._peers.next_id(), is_fallback)
             for (node, is_fallback), ordinals in chosen.items()
         ]
-        if own:  # its copies have counted before, so it has none of these
+        if own:  # This node is a fallback node without these keys, or `send` would have counted its copies.
             batch.asked.append((self._peers.me, own))
             fallback_answers.note_no_copy(batch, self._peers.me, own)
         for ordinal in hopeless:
@@ -237,7 +237,7 @@ class ReadQuorum:
             sinks[i].fallback_counted(indexes[i])
             if i in batch.raw and batch.lacking_copy(i):  # an update asks
                 sinks[i].owners_differ(indexes[i])
-        # T4: a reader that follows another document may ask the other one of two partners. So both get the record first (R3).
+        # T4: While a slot moves, two nodes share a vote, and the next reader may ask the other. So both get the record first.
         merges = batch.replicas.partner is not None and batch.repair
         for i in reached:
             if merges or i in differing:

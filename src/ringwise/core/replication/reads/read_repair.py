@@ -96,60 +96,32 @@ class ReadRepair:
         else:
             self._answer_with(batch, ordinal, record, others, agree)
 
-    def _answer_counted(self, batch: ReadBatch, ordinal: int, others: list[bytes]) -> None:
-        """Answers a linearizable read of a key whose state depends on how many owners have each record (V10).
-
-        No repair is sent, because only an agreed step can settle the key.
-        """
-        sink = batch.sinks[ordinal]
-        index = batch.indexes[ordinal]
-        answers = [*others, *[batch.records[ordinal]] * (batch.tally.acknowledged(ordinal) - len(others))]
-        try:
-            record = merge_counted(answers, len(batch.sets[ordinal].owners))
-        except PageUnreadable as fault:
-            sink.failed(index, fault.failure)
-        else:
-            sink.found(index, record)
-
     def _answer_with(self, batch: ReadBatch, ordinal: int, record: bytes, others: list[bytes], agree: bool) -> None:
         """Answers a read with its merged `record`, and queues a repair if the owners need one.
 
-        `agree` says that this node has no copy, and all owners have sent the same record. A key that turns out to be
-        linearizable is read again by consensus.
+        `agree` says that this node has no copy, and all owners have sent the same record.
         """
         slot = batch.slots[ordinal]
         row_key = batch.row_keys[ordinal]
         sink = batch.sinks[ordinal]
         index = batch.indexes[ordinal]
-        if batch.level is None:
+        if batch.level is None:  # S4: This node reads its own lost record.
             record = recovered(record, others, len(batch.replicas.owners))
-        is_synced = batch.level is not None and batch.level.synced
-        # A merge hides a tentative state, which may still fail.
-        is_flagged = is_linearizable(record) or (ordinal in batch.raw and any(map(needs_settling, others)))
-        if is_flagged and not (batch.level is None or is_synced):  # V10
-            sink.found_linearizable(index)
-            if ordinal not in batch.raw:
-                about = None if (some := batch.names(ordinal)) is None else lambda: some
-                self._linearizable.read(key_of(row_key), sink, index, batch.bucket, about, ordered=False)
-                return
-        is_cached = batch.bucket is not None and batch.bucket.rules.evicts
-        if is_cached and may_be_remnant(self._shared, batch, ordinal, record, others, is_flagged):
-            self._late_values.show(batch, ordinal, record)
+        if self._is_answered_otherwise(batch, ordinal, record, others):
             return
         names = batch.names(ordinal)
-        if not (batch.owned or is_flagged) and names is None:
-            self.large.keep(row_key, record)
         moves = batch.repair and batch.replicas.partner is not None and record
         if (agree and others[0] == record and not moves) or not (others or record):
             sink.found(index, record)  # the owners agree, and at most this node has no copy
-        elif batch.repair:
+        elif batch.repair:  # `strong` and `all`: the repair comes first
             answer = _AnswerWhenStored(
                 sink, index, partial(self._late_values.show_stored, batch, ordinal, record, others.copy())
             )
             scope = batch.replicas.scope
+            is_synced = batch.level is not None and batch.level.synced
             self._turn.asked |= turn_end.READ_REPAIRS
             self.queued.append(Repair(slot, row_key, record, batch.need, answer, index, names, scope, synced=is_synced))
-        else:
+        else:  # as in the paper: the answer comes first
             if ordinal in batch.raw:  # an update asks
                 sink.owners_differ(index)
             self._late_values.show(batch, ordinal, record)
@@ -165,6 +137,46 @@ class ReadRepair:
         if type(record) is bytes:
             return not is_excerpt(record)
         return self.large.may_repair(batch, ordinal, record)
+
+    # -- beyond the paper
+
+    def _is_answered_otherwise(self, batch: ReadBatch, ordinal: int, record: bytes, others: list[bytes]) -> bool:
+        """Reads a linearizable key again by consensus, or shows a cache's doubtful record without a repair. Returns whether it
+        has done either. It also keeps a large value of other owners for the next read.
+        """
+        row_key = batch.row_keys[ordinal]
+        sink = batch.sinks[ordinal]
+        index = batch.indexes[ordinal]
+        # A merge hides a tentative state, which may still fail.
+        is_flagged = is_linearizable(record) or (ordinal in batch.raw and any(map(needs_settling, others)))
+        if is_flagged and batch.level is not None and not batch.level.synced:  # V10
+            sink.found_linearizable(index)
+            if ordinal not in batch.raw:
+                about = None if (some := batch.names(ordinal)) is None else lambda: some
+                self._linearizable.read(key_of(row_key), sink, index, batch.bucket, about, ordered=False)
+                return True
+        is_cached = batch.bucket is not None and batch.bucket.rules.evicts
+        if is_cached and may_be_remnant(self._shared, batch, ordinal, record, others, is_flagged):
+            self._late_values.show(batch, ordinal, record)
+            return True
+        if not (batch.owned or is_flagged) and batch.names(ordinal) is None:
+            self.large.keep(row_key, record)
+        return False
+
+    def _answer_counted(self, batch: ReadBatch, ordinal: int, others: list[bytes]) -> None:
+        """Answers a linearizable read of a key whose state depends on how many owners have each record (V10).
+
+        No repair is sent, because only an agreed step can settle the key.
+        """
+        sink = batch.sinks[ordinal]
+        index = batch.indexes[ordinal]
+        answers = [*others, *[batch.records[ordinal]] * (batch.tally.acknowledged(ordinal) - len(others))]
+        try:
+            record = merge_counted(answers, len(batch.sets[ordinal].owners))
+        except PageUnreadable as fault:
+            sink.failed(index, fault.failure)
+        else:
+            sink.found(index, record)
 
 
 def _confirms(batch: ReadBatch, ordinal: int, others: list[bytes]) -> bool:

@@ -109,7 +109,8 @@ class WriteCoordinator:
         self._note_sets = granter.note_sets
         self._guarded = shared.guarded
         self._home = shared.buckets.home
-        self.floors: dict[int, int] = {}  # R11: by slot, a stamp that an update may have had
+        # R11: By slot, a stamp that a forwarded write has to exceed, or an update that has ended could hide that write.
+        self.floors: dict[int, int] = {}
         self.repairs = Repairs(shared, self.batches, reads.quorum.repair)
         self._turn.on(turn_end.BATCHES, self.seal)
 
@@ -164,7 +165,9 @@ class WriteCoordinator:
         else:
             base = old[CHECKSUM]
             try:
-                if self._proposed and row_key in self._proposed:  # it comes after that step, if the step takes effect
+                if (
+                    self._proposed and row_key in self._proposed
+                ):  # The SET also replaces a change that Paxos may yet choose.
                     old = versions.merge(old, self._proposed[row_key][1])
                     del self._proposed[row_key]  # the store has its dots from now on
                 if not stamp or stamp <= versions.max_stamp(old) or stamp <= self.floors.get(slot, 0):
