@@ -229,7 +229,7 @@ class Replica:
         The write is acknowledged in each case. If a version with a greater stamp hides it from readers, the reply also tells
         that stamp, so that the coordinator can write again above it (V5).
         """
-        merge: Merge = versions.merge if type(local) is bytes else write.merge_large
+        merge: Merge = versions.merge if type(local) is bytes and write.tried is None else write.merge_large
         if is_memory_row(write.row_key):
             if self._caches.evicts_or_fetches(write, local, record):
                 return
