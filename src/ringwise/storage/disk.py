@@ -199,7 +199,7 @@ class SyncTimes:
 
 
 class OsFile:
-    """A file that only grows."""
+    """An open file of the operating system, which is written only at its end. `cut` shortens it after a failed append."""
 
     __slots__ = ("descriptor", "syncs")
 

@@ -28,7 +28,7 @@ SUMMARY_KEYS = b"\xfe"  # the first byte of the keys of summaries/rows.py, which
 
 
 class Worker(Protocol):
-    """Runs slow work beside the event loop. The loop then calls `done` with the result or the exception."""
+    """Runs slow work in another thread. The event loop then calls the work's callback with the result or the exception."""
 
     def submit[T](self, work: Callable[[], T], done: Callable[[T | BaseException], None]) -> None: ...
 
@@ -146,9 +146,9 @@ class Engine(Protocol):
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int, slots: bytes = b"") -> int:
         """Deletes the rows in the ascending `void` ranges of bucket prefixes from the slots first <= slot < end.
 
-        If `slots` is not empty, only those with a 1 in it lose rows, and they may get new rows only after the next `reclaim`.
-        Until then, a crash may bring the rows back. Returns the number of key ranges that may have lost rows. A worker calls it,
-        while other rows are read and flushed.
+        Returns the number of key ranges that may have lost rows. A crash may bring the rows back until the next `reclaim`. If
+        `slots` is not empty, only the slots with a 1 in it lose rows, and they may get new rows only after that `reclaim`. A
+        worker calls this method, while other rows are read and flushed.
         """
 
     def reclaim(self, first: int = 0, end: int = ALL_SLOTS) -> None:

@@ -67,7 +67,10 @@ class Summary(NamedTuple):
 
 
 def summary_of(directory: Path) -> Summary:
-    """Reads the identity file, even while its node runs. Without a readable file, the name is empty and both flags are False."""
+    """Returns the node's name and membership from a directory's identity file, even while the node runs.
+
+    Without a readable file, the name is empty, and the node is neither a member nor a former member.
+    """
     try:
         content = msgspec.json.decode((directory / _FILE).read_bytes(), type=_Content)
     except (OSError, *UNDECODABLE):  # a node that starts there says what is wrong
@@ -181,9 +184,9 @@ def with_checksum(fields: bytes) -> bytes:
 
 
 def open_identity(disk: Disk, name: str, rng_bytes: Callable[[int], bytes]) -> Identity:
-    """Does the same as `read_identity`, but gives an empty directory a new identity.
+    """Returns the directory's identity as `read_identity` does, but creates a new identity in an empty directory.
 
-    If the identity file is missing, it raises DataLost beside a commit log, and ForeignDirectory beside any other file.
+    Without an identity file, it raises DataLost if there is a commit log, and ForeignDirectory if there are other files.
     """
     names = disk.names()
     if _FILE not in names:

@@ -88,7 +88,8 @@ class SpaceReclaimer:
     def is_urgent(self, removed_rows: int, removed_bytes: int, space: Space, level: int, compaction_bytes: int) -> bool:
         """Returns whether a pass should begin now, because the disk is low on space or the last pass has failed.
 
-        A rewrite of the present files needs `compaction_bytes`. If less is free, no pass begins until the rest has been removed.
+        A rewrite of the present files needs `compaction_bytes` of free space. If less is free, the result is False until the
+        removed rows make up the difference.
         """
         if level == AMPLE and not self._has_failed:
             return False
@@ -107,7 +108,10 @@ class SpaceReclaimer:
         return size + grown >= max(room_bytes, DISK_BYTES_MIN) or (not room_bytes and has_lost_rows)
 
     def begin(self, removed_rows: int, removed_bytes: int, error: BaseException | None) -> None:
-        """Begins a pass after a flush, unless that has failed with `error`. The totals are those from before the flush."""
+        """Begins a pass after a flush, unless the flush has failed with `error`.
+
+        `removed_rows` and `removed_bytes` are the store's totals from before the flush.
+        """
         if error is None:
             self._has_failed = False
             self._unreclaimed_bytes += removed_bytes - self._bytes_before

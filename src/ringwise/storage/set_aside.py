@@ -54,7 +54,10 @@ def outdated_name(directory: Path) -> str:
 
 
 def lacking_bytes(directories: Sequence[Path]) -> int:
-    """Returns the free space that these directories of one file system lack to grow to the size of their last old data."""
+    """Returns how many more free bytes these directories need to grow back to the size of their last set-aside data.
+
+    The directories must be on one file system.
+    """
     missing = 0
     for directory in directories:
         if (folder := last_set_aside(directory)) is not None:

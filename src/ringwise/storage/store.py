@@ -116,8 +116,8 @@ class Store(Records, StoreLog):
     ) -> None:
         """Opens the store, and replays the commit log.
 
-        `early` returns, for each flush, the fraction by which it begins short of the memtable's limits. This keeps replicas from
-        flushing at the same moment. `readers` and `start_sync` run the reads and syncs that clients wait for, and default to
+        `early` returns a fraction for each flush, which then begins that much below the memtable's limits. So replicas do not
+        flush at the same moment. `readers` and `start_sync` run the reads and syncs that clients wait for, and default to
         `worker`. While the caller keeps `replayed`, the store deletes no page that earlier flushes have freed.
         """
         config = config or StoreConfig()
@@ -336,9 +336,10 @@ class Store(Records, StoreLog):
         return self._log.append([_NO_ROWS])
 
     def _note_ingested(self, row_keys: Iterable[bytes], in_haste: bool) -> None:
-        """Notes that the engine will get rows that the cache lacks. `row_keys` has one of them for each slot and bucket.
+        """Notes that rows were ingested, so that memory no longer has all keys of their slots.
 
-        With `in_haste`, which is for a node without clients, background work does not pause until the rows are flushed.
+        `row_keys` has one key for each slot and bucket. With `in_haste`, which is for a node without clients, background work
+        runs without pauses until the rows are flushed.
         """
         self._has_older = self._walks.on_disk = True
         for row_key in row_keys:
@@ -408,9 +409,9 @@ class Store(Records, StoreLog):
         self._on_growth = then
 
     def make_room(self, space: Space, level: int, compaction_bytes: int) -> None:
-        """Requests a compaction if the disk needs one, or a flush if the log or the memtable is large for its room (S12).
+        """Requests a compaction if the disk is low on space, or a flush if unflushed data are large for the free space (S12).
 
-        `level` rates the free `space`. `compaction_bytes` is the free space that a rewrite of the present files needs.
+        `level` says how low the free `space` is. `compaction_bytes` is the free space that a rewrite of the files needs.
         """
         is_flush_pending = self._flush is not None or self._flush_due or self._checkpoints.waiting
         if self.failed or is_flush_pending:
@@ -439,7 +440,7 @@ class Store(Records, StoreLog):
 
     @property
     def unflushed_memtables(self) -> float:
-        """Returns `pressure` plus the size of the frozen memtable, in the same unit."""
+        """Returns the size of the memtable and the frozen memtable together, as a multiple of the memtable's limit."""
         return self.pressure + self._frozen_bytes / self._memtable_bytes_max
 
     @property
@@ -669,8 +670,9 @@ class Store(Records, StoreLog):
         return {int.from_bytes(each.key[:2]) for each in self._stagings} | self._ingested.slots
 
     def _shrink(self, revisions_bytes_max: int, slot: int, row_key: bytes) -> None:
-        """Makes a just flushed collection, and its newer version in the memtable, refer to the stored pages, and keep at most
-        `revisions_bytes_max` of their history. Otherwise they would fill the next memtable at once.
+        """Frees the memory of a just flushed collection and of its newer version, so that the next memtable has room.
+
+        Both then only refer to the stored pages, and keep at most `revisions_bytes_max` of their history.
         """
         if not (self.writes_pages and self._frozen):
             return
@@ -737,7 +739,10 @@ class Store(Records, StoreLog):
         self.checkpoint(lambda: None, partial(self._delete_pages, begin))
 
     def _delete_pages(self, then: Callable[[BaseException | None], None], error: BaseException | None) -> None:
-        """Calls `then` after a flush. If that flush has freed pages, a second flush deletes them first."""
+        """Follows a flush of large collections by a second flush, which deletes the pages that the first has freed.
+
+        Calls `then` afterwards, or at once if the first flush had no such collections, or has failed with `error`.
+        """
         if error is None and self._has_flushed_pages:
             self.checkpoint(lambda: None, then)
         else:
@@ -759,7 +764,7 @@ class Store(Records, StoreLog):
         )
 
     def _memory_purged(self) -> None:
-        """Recounts the memtable. If the log is long or the disk nearly full, requests a flush to free the log of purged rows."""
+        """Recounts the memtable after a purge. Requests a flush to cut the log if the log is long or the disk nearly full."""
         self._count_memtable()
         self._flush_due = self._log.offset - self._engine.log_offset > self._segment_bytes
         with suppress(OSError):  # the log names a broken disk

@@ -65,7 +65,7 @@ _decode_manifest = msgspec.msgpack.Decoder(Manifest).decode
 
 
 def prefixes_of(document: Document, *, caches: bool = True) -> set[bytes]:
-    """Returns the prefixes of the buckets in `document`, without those of `memory` buckets unless `caches` is set."""
+    """Returns the key prefixes of the buckets in the topology `document`. `memory` buckets count only with `caches`."""
     buckets = [rules for rules in document.all_buckets() if caches or rules.engine != MEMORY]
     return {BucketIncarnation(rules.number, rules.incarnation).prefix for rules in buckets}
 
@@ -99,8 +99,8 @@ def begin_snapshot(
 ) -> tuple[Path, Path | None]:
     """Creates the directory of a node's snapshot. Returns it, and the node's last finished snapshot or None.
 
-    It also removes the unfinished snapshots of other backups. A client has chosen `directory`, so that has to exist, have nothing
-    but backups, and lie outside the `data` directory. Raises BackupUnusable and OSError.
+    It also removes the unfinished snapshots of other backups. A client has chosen `directory`, so it is refused unless it
+    exists, holds only backups, and lies outside the `data` directory. Raises BackupUnusable and OSError.
     """
     if not BACKUP_NAME.fullmatch(backup):
         raise BackupUnusable("the name of a backup is a time, such as 20261225-040618.123")
@@ -131,7 +131,10 @@ def write_manifest(snapshot: Path, manifest: Manifest) -> None:
 
 
 def make_durable(snapshot: Path, previous: Path | None) -> tuple[int, int]:
-    """Syncs a snapshot. Returns the bytes of all its files, and of those that `previous` does not share. Raises OSError."""
+    """Syncs a snapshot's files to the disk. Raises OSError.
+
+    Returns the size of all its files, and the size of the files that it does not share with the snapshot `previous`.
+    """
     for path in (*snapshot.rglob("*"), snapshot):
         sync_path(path)
     sizes = _sizes(snapshot)
@@ -140,7 +143,10 @@ def make_durable(snapshot: Path, previous: Path | None) -> tuple[int, int]:
 
 
 def finish_snapshot(snapshot: Path) -> None:
-    """Renames a snapshot, whose manifest must be written, durably so that a restore may use it. Raises OSError."""
+    """Durably removes `.unfinished` from a snapshot's name, so that a restore may use the snapshot. Raises OSError.
+
+    The manifest must have been written.
+    """
     snapshot.rename(snapshot.with_suffix(""))
     sync_path(snapshot.parent)
     sync_path(snapshot.parent.parent)
@@ -237,10 +243,10 @@ class Snapshot:
 
 
 def snapshots_in(path: Path) -> list[Path]:
-    """Returns the finished snapshots of the backup `path`, or of the newest backup in `path` that has any.
+    """Returns the finished snapshots of the backup `path`, or, in a directory of backups, of the newest backup that has any.
 
-    An older backup would silently give older data, and no snapshot is finished before its backup has all that it will get. A
-    backup that is dated in the future counts as the oldest. Raises BackupUnusable if there is no finished snapshot.
+    That backup is chosen even if it lacks some members, because an older backup would silently give older data. A backup that
+    is dated in the future counts as the oldest. Raises BackupUnusable if there is no finished snapshot.
     """
     backups = [each for each in backups_in(path) or [path] if _finished_in(each)]
     if not backups:
@@ -272,10 +278,10 @@ def _unfinished_in(backup: Path) -> list[Path]:
 
 
 class Backup:
-    """Has the snapshots of one backup, by their nodes, and the names of the members whose snapshots are `missing`."""
+    """One backup: the snapshot of each node, and in `missing` the names of the members that have no snapshot."""
 
     def __init__(self, snapshots: list[Snapshot]) -> None:
-        """Takes the newest topology of the snapshots. Raises BackupUnusable unless all are of the same backup and cluster."""
+        """Adopts the newest topology among the snapshots. Raises BackupUnusable unless all are of one backup and cluster."""
         self.snapshots = {each.manifest.node: each for each in snapshots}
         self.name = snapshots[0].manifest.backup
         self.document = max((each.document for each in snapshots), key=attrgetter("epoch"))

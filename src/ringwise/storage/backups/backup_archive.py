@@ -33,7 +33,7 @@ class _Entry(tarfile.TarInfo):
     """An entry of an archive that is read. It raises BackupUnusable for a name or a header that is too long."""
 
     def _proc_member(self, archive: tarfile.TarFile) -> tarfile.TarInfo:
-        """This is tarfile's hook for subclasses. It would read an extended header of any size into memory."""
+        """Checks the sizes of an entry's header and name. Without this hook, tarfile would load a header of any size."""
         if self.type in _EXTENDED and self.size > HEADER_BYTES_MAX:
             raise BackupUnusable(
                 f"the archive has a name or header of {self.size:,} bytes; the limit is {HEADER_BYTES_MAX:,}"
@@ -105,7 +105,7 @@ def is_uncompressed(path: Path) -> bool:
 def _unpack(
     stream: BinaryIO, directory: Path, mode: Literal["r|*", "r:"], skips: Callable[[str], bool]
 ) -> dict[Path, tarfile.TarInfo]:
-    """Unpacks an archive, and returns the entries that it `skips` by the paths that they would have.
+    """Unpacks an archive, except the files for whose names `skips` returns true. Returns their entries, by target path.
 
     Raises BackupUnusable if the archive is damaged, or has a file that belongs to no snapshot.
     """

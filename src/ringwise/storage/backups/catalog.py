@@ -51,7 +51,7 @@ class SavedBackup(NamedTuple):
         return self.place.rpartition("/")[2]
 
     def is_of(self, document: Document) -> bool:
-        """Returns whether a present or former member of this cluster has made the backup, by the ids in its snapshots' names."""
+        """Returns whether the backup belongs to the cluster of `document`: a snapshot is from a present or former member."""
         nodes = {node.hex() for node in document.former_ids.union(member.id for member in document.members)}
         return any(each.removesuffix(UNFINISHED).rpartition("-")[2] in nodes for each in self.snapshots)
 

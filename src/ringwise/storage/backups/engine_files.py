@@ -37,7 +37,10 @@ class EngineFiles:
     """The files of the engines in one snapshot. An instance can be sent to another process."""
 
     def __init__(self, snapshot: Path, remote_sizes: Mapping[Path, int]) -> None:
-        """Raises BackupUnusable if an SSTable is missing or has a wrong size. `remote_sizes` has the files that are elsewhere."""
+        """Lists the snapshot's files. Raises BackupUnusable if an SSTable is missing or has a wrong size.
+
+        `remote_sizes` has the size of each file that is not on this machine yet.
+        """
         self._snapshot = snapshot
         try:
             self._manifest = manifest_in(snapshot / LSM_DIRECTORY)

@@ -56,7 +56,7 @@ class FlushedBucket(msgspec.Struct, frozen=True):
 
 
 class FlushNote(msgspec.Struct, frozen=True):
-    """The buckets that were emptied or dropped between two successive documents of a node, which may be epochs apart."""
+    """Lists the buckets that one change of a node's topology has emptied or dropped. The change may span several epochs."""
 
     node: NodeId
     before: int
@@ -109,10 +109,10 @@ def load_notes(directory: Path, node: NodeId) -> list[tuple[FlushNote, Path]]:
 
 
 def least_needed(notes: list[FlushNote], pinned: Container[int] = ()) -> FlushNote:
-    """Chooses the note to discard from `notes`, which ascend by epoch: never the last NEWEST_KEPT, and a `pinned` one last.
+    """Returns the note that is best discarded: the one with the fewest saved bytes. `notes` must ascend by epoch.
 
-    It is the one with the fewest saved bytes, halved for each note that names the same buckets. So a test suite that empties one
-    bucket often, or many small buckets, displaces only its own notes.
+    A note's size is halved for each note that names the same buckets, so a test suite that often empties a bucket displaces
+    only its own notes. The last NEWEST_KEPT notes are never chosen, and those with a `pinned` epoch only as a last resort.
     """
     names = [tuple([each.label for each in note.buckets]) for note in notes]
     counts = Counter(names)

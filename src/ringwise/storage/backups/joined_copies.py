@@ -33,7 +33,10 @@ _LENGTH_BYTES = 4
 
 
 def joined(copies: Iterable[bytes]) -> bytes:
-    """Merges copies of a record, without the rules for linearizable keys. None give b"". Raises PageUnreadable and OSError."""
+    """Merges the copies of a record into one, without the rules for linearizable keys. Returns b"" if there is no copy.
+
+    Raises PageUnreadable and OSError.
+    """
     present = list(filter(None, copies))
     if IndexedCollection not in map(type, present):
         return reduce(versions.merge, dict.fromkeys(present), b"")

@@ -50,7 +50,7 @@ class _Rows:
 
 
 class OpenSnapshot(_Rows):
-    """This node's verified snapshot of the buckets of one flush. Any thread may read it, until `give_up` makes reads fail."""
+    """This node's verified snapshot of the buckets that were emptied together. Any thread may read it until `give_up`."""
 
     def __init__(self, engine: Engine, all_contents: bytes, prefixes: Collection[bytes]) -> None:
         """`all_contents` is the table of contents of the whole engine, and `prefixes` are those of the emptied buckets."""
@@ -72,7 +72,10 @@ class OpenSnapshot(_Rows):
             return self._open_engine().get_many(keys)
 
     def read(self, sections: Sequence[bytes], start: bytes, bytes_max: int) -> tuple[RowBatch, bytes]:
-        """Returns about `bytes_max` of the ascending `sections` from the key `start` on, and the next `start` or b""."""
+        """Returns about `bytes_max` of the rows in the ascending `sections`, from the storage key `start` on.
+
+        It also returns the key at which to continue, or b"" at the end.
+        """
         batch = RowBatch()
         room_bytes = bytes_max
         for section in sections:
@@ -156,7 +159,10 @@ class _Reader(BackupReader):
 
 
 class _Copy(Snapshot):
-    """A member's snapshot with the newest topology from before the flush. So one that was away counts as an earlier owner."""
+    """Presents one member's saved rows as a backup's `Snapshot`.
+
+    All copies get the last topology from before the bucket was emptied, so a member that was away counts as an earlier owner.
+    """
 
     def __init__(self, node: NodeId, document: Document, contents: bytes, rows: _Rows) -> None:
         self.path = Path("its snapshot")
@@ -169,7 +175,10 @@ class _Copy(Snapshot):
 
 
 class MergedCopies:
-    """The implementation of `OldCopies` of core/undo/restorer.py. The methods raise StorageError and sqlite3.Error."""
+    """Merges the members' snapshots of an emptied bucket (`OldCopies` in core/undo/restorer.py).
+
+    The methods raise StorageError and sqlite3.Error.
+    """
 
     _database: sqlite3.Connection
     _reader: _Reader
@@ -203,7 +212,10 @@ class MergedCopies:
         self._reader = _Reader(Backup([*self._copies.values()]), self._fetched)
 
     def lacking(self, slots: Sequence[int]) -> dict[NodeId, list[bytes]]:
-        """Returns the sections to fetch for these slots, by member. Until `records` has first run, all hints are among them."""
+        """Returns the sections that still have to be fetched for these slots, by the member that has them.
+
+        Until `records` is first called, they include all sections with hints.
+        """
         lacking = self._reader.lacking(slots, {self._order.prefix})
         for donor in self._fetched if self._unsettled is None else ():
             hints = (each for each in self._copies[donor].sections(EVERY_SLOT) if bucket_of(each) == HINTS.prefix)

@@ -2,6 +2,8 @@
 
 The tables of contents (integrity/contents.py) tell where a bucket has rows, and which snapshots have the same ones. Of equal
 copies of a section, one is read, and stands for all. So damage is found only in what the result depends on.
+
+A *run* is a short, sorted list of rows. A *source* of runs is a node's snapshot, or one of the two lists in `Unsettled`.
 """
 
 from __future__ import annotations
@@ -158,7 +160,7 @@ def unsettled_in(backup: Backup, hints: Iterable[Hint], record_of: Callable[[Uns
 
 
 def _commits(changes: list[bytes], live: Collection[bytes], record_of: Callable[[bytes], bytes]) -> set[bytes]:
-    """Returns the row keys of the decisions of those transactions among `changes` that have committed (R17)."""
+    """Finds the committed transactions among the pending `changes`, and returns the row keys of their decisions (R17)."""
     commits = set()
     for intent in dict.fromkeys(filter(None, map(intent_in, changes))):
         decision = record_of(intent.row_key)
@@ -235,7 +237,7 @@ class BackupReader:
         buckets: Container[bytes] | None = None,
         avoided: Container[NodeId] = (),
     ) -> Iterator[tuple[int, bytes, bytes]]:
-        """Yields the rows of `runs` as (slot, row key, merged record)."""
+        """Yields (slot, row key, merged record) for each key in these slots. The arguments are those of `runs`."""
         for key, record in chain.from_iterable(self.runs(unsettled, slots, buckets, avoided)):
             yield *split_storage_key(key), record
 
@@ -330,8 +332,8 @@ class BackupReader:
     ) -> bytes:
         """Merges the nodes' `copies` of a key with its `late` writes and its pending `changes`.
 
-        Returns b"" for an evictable key that a majority of its owners in some data centre lacks, if no copy is above the bucket's
-        eviction `mark`. Those owners may have evicted a later value (S7).
+        It returns b"" if a later value may have been evicted (S7): a majority of the evictable key's owners in some data
+        centre lacks the key, and no copy is newer than `mark`, the greatest stamp that the bucket has evicted.
         """
         topology = self._topology
         is_cached = is_memory_row(row_key) and all(map(is_evictable, copies.values()))
@@ -411,7 +413,10 @@ def _run_of(rows: list[StoredRow], slots: Sequence[int], buckets: Container[byte
 
 
 def _pending_rows(changes: list[bytes], commits: Container[bytes]) -> list[StoredRow]:
-    """Returns the sorted rows of accepted `changes`. Those of a transaction count only if its decision is in `commits` (R17)."""
+    """Returns the rows that the pending `changes` would write, sorted by storage key.
+
+    A transaction's changes are left out unless the row key of its decision is in `commits` (R17).
+    """
     due = (each for each in changes if (intent := intent_in(each)) is None or intent.row_key in commits)
     return sorted(
         (storage_key(slot, row_key), slot, row_key, change)

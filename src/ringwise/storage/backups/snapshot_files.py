@@ -87,7 +87,7 @@ def copy_file(file: SnapshotFile, pieces: Iterable[bytes], snapshot: Path, previ
 
 
 def can_link(source: Path, directory: Path) -> bool:
-    """Tries whether `directory` can have a hard link to `source`, which can fail even within a twice mounted file system."""
+    """Returns whether `source` can be hard-linked into `directory`. It tries, since two mounts of one file system may refuse."""
     link = directory / "link"
     try:
         os.link(source, link)

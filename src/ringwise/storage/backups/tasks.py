@@ -61,7 +61,7 @@ class Task(NamedTuple):
 
 
 class Batch(NamedTuple):
-    """Has an encoded batch, and the members that are to get it."""
+    """An encoded batch of rows, and the owners to which it is sent."""
 
     owners: Sequence[NodeId]
     data: bytes
@@ -143,7 +143,10 @@ def with_indexes(run: Run) -> Run:
 
 
 def _divided(batch: RowBatch, owners: Owners, roots: defaultdict[NodeId, int]) -> Iterator[Batch]:
-    """Yields a batch in parts, one for all nodes that own the same slots, and XORs the hashes of a node's rows into `roots`."""
+    """Splits a batch by owner, and yields the parts. Nodes that own the same slots of the batch share one part.
+
+    It also XORs the hashes of each node's rows into that node's entry in `roots`.
+    """
     sums = [0, *accumulate(_terms_of(batch), xor)]
     spans = _spans_of(batch)
     slots_by_owner: defaultdict[NodeId, list[int]] = defaultdict(list)

@@ -25,7 +25,7 @@ FREED_ROWS = 1_000  # To free so many takes a fraction of a slice.
 
 
 class Columns(NamedTuple):
-    """Ascending rows of one bucket in one slot, in tuples, which Python's garbage collector does not walk again."""
+    """The ascending rows of one bucket in one slot. They are tuples, which Python's garbage collector soon stops scanning."""
 
     keys: tuple[bytes, ...]
     values: tuple[bytes, ...]
@@ -91,7 +91,7 @@ class IngestedRows:
                 yield
 
     def drop(self, is_void: Callable[[bytes], bool]) -> None:
-        """Removes the rows of the buckets that `is_void` accepts. It gets bytes that begin with a bucket's prefix."""
+        """Removes the rows of the buckets for which `is_void` is true. Its argument begins with a bucket's prefix."""
         self.page_rows = [each for each in self.page_rows if not is_void(each.keys[0][2:])]
         for slot, columns in self.records.items():
             self.records[slot] = [each for each in columns if not is_void(each.keys[0][2:])]

@@ -8,6 +8,8 @@ A row that is set aside goes back to the caller, who merges it as any incoming r
 
 The pages of a large collection go the same way, and onto the free list. Its head goes back to the caller after their flush, as a
 staged state (S10). So nothing has to be cleaned up after a crash, or if the sender stops in the middle of a collection.
+
+A `Group` is the rows of one bucket in one slot (sums.py). The rows that are set aside are collected in `others`.
 """
 
 from __future__ import annotations
@@ -54,7 +56,7 @@ class StorePort(NamedTuple):
 
 
 class _Unfinished(NamedTuple):
-    """A large collection of which only some pages have arrived. They are not deleted while `snapshot` exists."""
+    """A large collection of which only some pages have arrived. No flush deletes these pages while `snapshot` exists."""
 
     snapshot: StoredSnapshot
     fork: Fork
@@ -82,7 +84,7 @@ class _Prepared:
 
 
 class Ingestion:
-    """The ingestion from one sender, as core/local/interface.py describes it. `others` collects the rows that are set aside."""
+    """Receives the batches of one sender, and stores their rows. core/local/interface.py documents the public methods."""
 
     def __init__(self, engine: Engine, layers: IngestedLayers, summaries: Summaries, store: StorePort) -> None:
         self._engine = engine
@@ -116,7 +118,10 @@ class Ingestion:
         return Ingested(rows_count, size_bytes, prepared.stamps, prepared.others)
 
     def _add_group(self, checked: _CheckedGroup, others: dict[bytes, bytes]) -> Group:
-        """Stores and returns the rows that neither the engine nor memory has. Those that differ from memory go to `others`."""
+        """Stores the group's rows whose keys neither the engine nor memory has, and returns these rows.
+
+        A row whose record differs from the record in memory goes to `others`.
+        """
         new, (summary, lifetimes, stamp), equal = checked
         self._set_aside(equal, others)
         if positions := self._set_aside(new, others):
@@ -131,7 +136,10 @@ class Ingestion:
         return new
 
     def _set_aside(self, group: Group, others: dict[bytes, bytes]) -> list[int]:
-        """Returns the indexes of the rows that memory has, even as absent. Those that differ from memory go to `others`."""
+        """Returns the indexes of the group's rows whose keys memory already knows, even if only as absent.
+
+        A row whose record differs from the record in memory goes to `others`.
+        """
         in_memory = self._store.in_memory(group.slot, group.row_keys) if group.keys else {}
         positions = [at for at, row_key in enumerate(group.row_keys) if row_key in in_memory] if in_memory else []
         for at in positions:
@@ -157,7 +165,10 @@ class Ingestion:
         return taken
 
     def _toggle_term(self, row_key: bytes, state: bytes) -> None:
-        """Puts a collection's hash into `staged_roots` while it waits for `take_collections`. A second call takes it out."""
+        """XORs a received collection's Merkle hash into `staged_roots`. A second call thus takes the hash out again.
+
+        The hash is there while the collection waits for `take_collections`.
+        """
         slot = slot_of_row(row_key)
         if root := self.staged_roots.pop(slot, 0) ^ term(row_key, state[CHECKSUM]):
             self.staged_roots[slot] = root
@@ -166,7 +177,7 @@ class Ingestion:
 def _check_batch(engine: Engine, batch: RowBatch, prepared: _Prepared, log_offset: int, known_stamp: int) -> _Prepared:
     """Verifies a batch in a worker, compares it with the engine, and returns `prepared` with the results.
 
-    These include the new rows' stamps above `known_stamp`. Raises RecordDamaged for a malformed batch.
+    The results include those stamps of new rows that exceed `known_stamp`. Raises RecordDamaged for a malformed batch.
     """
     try:
         groups = [group for group in groups_of(batch.keys, batch.records) if group.prefix in prepared.live]
@@ -186,7 +197,7 @@ def _check_batch(engine: Engine, batch: RowBatch, prepared: _Prepared, log_offse
 def _check_pages(reader: PageReader, batch: RowBatch, prepared: _Prepared, log_offset: int) -> dict[bytes, _Unfinished]:
     """Checks a batch's pages, and adds them to `prepared.pages`. Raises RecordDamaged.
 
-    Returns the collections that have received pages, by storage key, with the one that the previous batch left unfinished.
+    Returns, by storage key, the collections that have received pages, and any that the previous batch left unfinished.
     """
     check_keys([each.key for each in batch.pages])
     collections = {prepared.unfinished.snapshot.key: prepared.unfinished} if prepared.unfinished else {}
@@ -245,7 +256,10 @@ def _without_logged(
 
 
 def _snapshot_of(reader: PageReader, collection: _Unfinished, sent: Generation, roots: Sequence[Page]) -> Snapshot:
-    """Returns the snapshot of a received collection. Raises RecordDamaged unless as many pages have arrived as were `sent`."""
+    """Returns the `Snapshot` from which a received collection loads its pages.
+
+    Raises RecordDamaged if the number of pages that have arrived differs from the number in `sent`.
+    """
     if sent.pages != collection.pages:
         raise RecordDamaged("the last pages of a collection are missing")
     generation = Generation(collection.snapshot.generation.name, 1, collection.pages)
@@ -273,7 +287,10 @@ def _own_records(engine: Engine, groups: Sequence[Group]) -> dict[bytes, bytes] 
 
 
 def _compared(group: Group, own: dict[bytes, bytes] | None, others: dict[bytes, bytes]) -> _CheckedGroup:
-    """Sorts rows into new and equal ones by the engine's `own` records. The rest, or all if `own` is None, go to `others`."""
+    """Divides a group into the rows that the engine lacks and the rows that it already has, going by its records in `own`.
+
+    A row that differs from the engine's goes to `others`. All rows go there if `own` is None, after a failed read.
+    """
     if own is not None and (not own or own.keys().isdisjoint(group.keys)):
         return _CheckedGroup(group, sum_up(group), group.at(()))
     new = []

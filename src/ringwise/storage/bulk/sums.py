@@ -53,7 +53,7 @@ class Group(NamedTuple):
 
 
 class Sum(NamedTuple):
-    """Tells what the rows of a group add to a store."""
+    """What the rows of a group add to a store: their summary, their lifetimes, and their greatest stamp."""
 
     summary: SlotSummary
     lifetimes: dict[bytes, Lifetime]  # These rows, by row key, do not live for ever.
@@ -77,7 +77,7 @@ def groups_of(keys: list[bytes], records: list[bytes]) -> Iterator[Group]:
 
 
 def check_keys(keys: Sequence[bytes]) -> None:
-    """Raises RecordDamaged unless each storage key has a valid slot, and the hash and the length of its name."""
+    """Raises RecordDamaged unless each storage key has a valid slot, and a hash and a length that match the key inside it."""
     names = list(map(_name_in, keys))
     lengths = list(map(len, names))
     is_in_range = max(lengths, default=0) <= _NAME_BYTES_MAX and max(keys, default=b"") < ALL_SLOTS.to_bytes(2)
@@ -97,7 +97,7 @@ def may_pass_the_log(record: bytes) -> bool:
 
 
 def sum_up(group: Group) -> Sum:
-    """Returns what the rows add to a store that does not have their keys yet."""
+    """Computes the Merkle hashes, counts, lifetimes and greatest stamp of a group's rows, all of which count as new keys."""
     _, _, keys, row_keys, records = group
     leaves = [0] * LEAVES
     terms = map(xxh3_64_intdigest, map(add, row_keys, map(_checksum_in, records)))

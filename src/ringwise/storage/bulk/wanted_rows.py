@@ -1,4 +1,7 @@
-"""Reads the records of some slots and buckets from an engine's iterator, in the order of their storage keys."""
+"""Reads the records of some slots and buckets from an engine's iterator, in the order of their storage keys.
+
+A *run* is a short, sorted list of rows.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,10 @@ _HASHED_BYTES = _GROUP_BYTES + HASH_BYTES
 
 
 class KeyIterator(Protocol):
-    """Iterates over ascending storage keys. `key` may return nothing until `valid` is called, and a greater key past the end."""
+    """An engine's iterator over ascending storage keys.
+
+    Only `valid` tells whether a row is left. Before that call, `key` may return nothing, or a key beyond the iterator's end.
+    """
 
     def seek(self, key: bytes) -> object: ...
     def valid(self) -> bool: ...

@@ -74,7 +74,7 @@ _KEY_BYTES = 480  # of a long key, before its digest
 
 
 class _TreeDamaged(RecordDamaged):
-    """A key or a page is damaged. Unlike a damaged value, it stays when its record is written again."""
+    """A key or a page of the B-tree is damaged. Writing the record again repairs a damaged value, but not this damage."""
 
 
 class BtreeEngine:
@@ -183,7 +183,7 @@ class BtreeEngine:
 
     @property
     def unused_bytes(self) -> int:
-        """Estimates the bytes of free pages and of the gaps in leaves, by comparing the tree with its fullest state."""
+        """Returns an estimate of the unused bytes in the file: its free pages, and the gaps that deletions left in leaves."""
         pages = self._db.stat()
         (peak_leaves, peak_entries) = self._peak
         leaves = min(pages["leaf_pages"], peak_leaves * pages["entries"] // max(1, peak_entries))
@@ -483,7 +483,10 @@ def _open(path: Path, read_only: bool) -> lmdb.Environment:
 
 
 def _is_scattered(changes: Pairs) -> bool:
-    """Returns whether these sorted rows span TRANSACTION_SLOTS. It checks only at each multiple of SCATTERED_ROWS rows."""
+    """Returns whether a transaction's sorted rows span at least TRANSACTION_SLOTS slots, so that it should be committed.
+
+    The result is False unless the number of rows is a multiple of SCATTERED_ROWS.
+    """
     if len(changes) % SCATTERED_ROWS:
         return False
     return int.from_bytes(changes[-1][0][:2]) - int.from_bytes(changes[0][0][:2]) >= TRANSACTION_SLOTS

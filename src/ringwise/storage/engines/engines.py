@@ -200,7 +200,10 @@ class Engines:
         return run[: bisect_left(run, (upto, b""))], upto
 
     def occupied(self, wanted: Sequence[tuple[bytes, bytes]], first: int, end: int) -> list[tuple[bytes, bytes]]:
-        """Returns the ascending ranges of storage keys that `drop` would delete with these arguments. Raises ReadFailed."""
+        """Returns the ascending ranges of storage keys that have rows of the `wanted` buckets in slots first <= slot < end.
+
+        `wanted` has ranges of bucket prefixes. Raises ReadFailed.
+        """
         return sorted({each for engine in self._all for each in engine.occupied(wanted, first, end)})
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int, slots: bytes = b"") -> int:
@@ -299,7 +302,7 @@ class Engines:
 
 
 class _Writer:
-    """Divides the rows of one flush. Those for the B-tree wait in memory, where the frozen memtable has their records anyway."""
+    """Divides the rows of one flush between RocksDB and the B-tree. The B-tree's rows wait in memory until `finish`."""
 
     def __init__(self, engines: Engines, tables: LsmWriter | BatchWriter) -> None:
         self._engines = engines

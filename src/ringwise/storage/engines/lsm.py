@@ -182,8 +182,10 @@ class LsmEngine:
         return records
 
     def get_now(self, key: bytes) -> bytes | None:
-        """Takes no lock against a reopening: the calls of RocksDB hold the interpreter lock, so no other thread can close the
-        database during one. A database that is already closed raises an error, which gives None.
+        """Returns the record, b"" if the key is absent, or None if the read needs a worker or fails.
+
+        It takes no lock against a reopening, because RocksDB's calls hold the interpreter lock: no thread can close the
+        database during a call. A database that is already closed gives None.
         """
         # hot path
         try:
@@ -244,7 +246,10 @@ class LsmEngine:
 
     @property
     def margin_bytes(self) -> int:
-        """Returns the part of `reserve_bytes` for the previous compaction's input, or 0 if the levels have their full size."""
+        """Returns the disk space to reserve for the previous compaction's input, which may not be deleted yet (levels.py).
+
+        It is a part of `reserve_bytes`, and is 0 unless a lack of room has made the levels smaller.
+        """
         room_bytes = self._sizes.room_bytes
         return room_bytes // 2 if room_bytes < min(self._reserve_bytes_max, self.table_bytes) else 0
 
@@ -415,7 +420,7 @@ class LsmEngine:
             self._compact_if_room()
 
     def write(self, batch: WriteBatch, log_offset: int, stamp: int, btree_offset: int) -> None:
-        """Writes a flush atomically through RocksDB's memtable. Only the copy of the rows holds the interpreter lock."""
+        """Writes a flush atomically through RocksDB's memtable. It holds the interpreter lock only while it copies the rows."""
         self._resume()
         with self._lock, self._noting_failure():
             self._db.write(batch, self._unlogged)
@@ -426,7 +431,10 @@ class LsmEngine:
     def meta_rows(
         self, log_offset: int, stamp: int, btree_offset: int, newly_lost: Sequence[LostRange] = ()
     ) -> dict[bytes, bytes]:
-        """Returns the ascending rows that each flush writes last: its three numbers, any lost ranges, and any record sizes."""
+        """Returns the ascending rows of metadata that each flush writes last.
+
+        They hold the two offsets and the stamp, any key ranges lost to damage, and any table of record sizes.
+        """
         lost = [*self.damage.lost, *newly_lost]
         meta = _meta.pack(FORMAT if lost else _WHOLE_FORMAT, log_offset, stamp) + btree_offset.to_bytes(8, "big")
         rows = {_META_KEY: meta}
@@ -517,7 +525,10 @@ class LsmEngine:
             self._reopen(self._is_paused)
 
     def _check_disk(self) -> None:
-        """Raises OSError unless the disk takes as much as RocksDB writes when it opens. The free space tells of no quota."""
+        """Writes a test file as large as what RocksDB writes when it opens, and raises OSError if that fails.
+
+        A look at the free space would miss a quota.
+        """
         probe = self._staging / f"probe-{threading.get_ident()}"
         try:
             probe.write_bytes(os.urandom(_REOPEN_BYTES))
@@ -558,9 +569,9 @@ class LsmEngine:
 
     @contextmanager
     def _noting_failure(self) -> Iterator[None]:
-        """Notes the damaged SSTables or the stop of RocksDB that an error of the block shows, and raises it again. Hold the lock.
+        """Catches an error of the `with` block, notes whether SSTables are damaged or RocksDB has stopped, and re-raises it.
 
-        This also reveals what a background compaction has met, because RocksDB repeats its error on each later write.
+        Hold the lock. This also reveals a failed background compaction, whose error RocksDB repeats on each later write.
         """
         try:
             yield

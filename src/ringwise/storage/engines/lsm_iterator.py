@@ -44,7 +44,10 @@ class ReadAhead:
         return self.db.property_int_value("rocksdb.current-super-version-number") or 0
 
     def read(self, start: bytes, end: bytes, size_bytes: int) -> bytes:
-        """Reads about `size_bytes` of each level from `start` on. Returns the key, at most `end`, that all have reached."""
+        """Reads about `size_bytes` of each level, from the key `start` on, into the page cache.
+
+        Returns the key, at most `end`, up to which all levels have been read.
+        """
         inside: list[bytes] = []
         now_s = monotonic()
         for tables in self.levels().runs:

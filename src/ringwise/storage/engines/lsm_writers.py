@@ -60,7 +60,10 @@ class LsmWriter:
             self._write(records)
 
     def replacement(self) -> BatchWriter | None:
-        """Times one sync, and returns a BatchWriter if that takes longer than both _SLOW_SYNC_S and a batch of all rows would."""
+        """Returns a BatchWriter to use instead of this writer if syncs are slow, and otherwise None.
+
+        It times one sync. That is slow if it exceeds both _SLOW_SYNC_S and the estimated time to write all rows as a batch.
+        """
         began_s = perf_counter()
         with flushing():
             sync_path(self._stem.parent)

@@ -186,9 +186,9 @@ class MemoryEngine:
                 bucket.put(slot, row_key, record)
 
     def as_logged(self, chunk: bytes) -> bytes:
-        """Returns the chunk with each write to a bucket whose log is off replaced by a removal, unless its key is linearizable.
+        """Returns the chunk as the commit log should get it: each write to a bucket whose log is off becomes a removal.
 
-        So a crash loses such a key, and does not bring an old value back.
+        So a crash loses such a key, and does not bring an old value back. Writes of linearizable keys stay.
         """
         if not any(prefix in chunk for prefix in self.unlogged):
             return chunk
@@ -209,7 +209,7 @@ class MemoryEngine:
         return bool(self._ended or self._to_load)
 
     def background(self) -> None:
-        """Frees some entries of an ended bucket, has dictionaries trained, and begins to load the next rows of a snapshot."""
+        """Does a little background work: frees entries of former buckets, trains compression dictionaries, loads snapshots."""
         if self._ended:
             ended = self._ended[-1]
             for entry in ended.entries[: -FREE_ENTRIES - 1 : -1]:

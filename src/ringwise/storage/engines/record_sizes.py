@@ -37,7 +37,10 @@ class RecordSizes:
         return self._units[_slot_of(key)] > 0
 
     def first_of(self, keys: Sequence[bytes]) -> Sequence[bytes]:
-        """Returns as many of the first `keys` as reach READ_BYTES, if each record is as large as the largest of its slot."""
+        """Returns the first few `keys`: as many as one call of the engine should read, to get about READ_BYTES at most.
+
+        It assumes that each record is as large as the largest of its slot.
+        """
         left = READ_BYTES // UNIT_BYTES
         for count, key in enumerate(keys if self.has_large else (), 1):
             left -= self._units[_slot_of(key)]

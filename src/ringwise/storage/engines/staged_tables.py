@@ -21,7 +21,10 @@ _TAIL_BYTES = 64 * 1024  # The properties of an SSTable are just before its foot
 
 
 def removed_tables(path: Path, staged: Collection[Path]) -> dict[str, Path]:
-    """Returns those `staged` files that the RocksDB in `path` lists but lacks, by their names in it. Raises OSError."""
+    """Finds the SSTables that the RocksDB in `path` lists but lacks, and returns the `staged` file for each, by table name.
+
+    Raises OSError.
+    """
     if not staged or not (path / "CURRENT").exists():
         return {}
     listed = session_ids_in(manifest_in(path).read_bytes())

@@ -60,7 +60,10 @@ def check_directory(path: Path, progress: Progress) -> list[Finding]:
 
 @contextmanager
 def _checking(findings: list[Finding], part: str, remedy: str) -> Iterator[Finding]:
-    """Appends a finding and yields it. If the block raises an error that shows damage, the finding gets it, and `remedy`."""
+    """Adds a finding for `part` to `findings`, and provides it to a `with` block that checks this part.
+
+    An error of the block that shows damage is caught, and becomes the finding's text, together with `remedy`.
+    """
     finding = Finding(part)
     findings.append(finding)
     try:

@@ -35,7 +35,7 @@ def bucket_of(section: bytes) -> bytes:
 
 
 def key_ranges(sections: Iterable[bytes], wanted: Container[bytes]) -> list[tuple[bytes, bytes]]:
-    """Returns the ranges of storage keys that cover the `wanted` ones of all `sections`, which ascend.
+    """Returns the ranges of storage keys that cover the `wanted` sections. `sections` lists all sections in ascending order.
 
     Wanted neighbours share one range, which saves seeks.
     """

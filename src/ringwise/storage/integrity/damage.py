@@ -50,13 +50,13 @@ class Damage:
         return any(each.covers(key) for each in self.lost)
 
     def check_records(self, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        """Raises BlockDamaged if a key in a lost range, other than a hint, was not found, which `records` shows by b""."""
+        """Raises BlockDamaged if a key was not found (its record is b"") and lies in a lost range. Hints never raise."""
         for key, record in zip(keys, records, strict=True) if self.lost else ():
             if not record and not key.startswith(HINTS.prefix, 2):
                 self.check_range(key, key + b"\0")
 
     def check_range(self, start: bytes, end: bytes) -> None:
-        """Raises BlockDamaged if the keys start <= key < end overlap a lost range that had more than metadata."""
+        """Raises BlockDamaged if the keys start <= key < end overlap a lost range, unless that range had only metadata."""
         for each in self.lost:
             if start < each.end and each.start < end and each.slots:
                 raise _unknown(each)

@@ -29,7 +29,7 @@ SLOTS_AT_ONCE = 1024
 
 
 class Healing:
-    """The implementation of `Losses` of core/local/lost_range.py."""
+    """Runs a store's salvages, and tracks its lost ranges until they are refilled (`Losses`, core/local/lost_range.py)."""
 
     def __init__(
         self,
@@ -78,7 +78,10 @@ class Healing:
         self._end_after_flush(self._noticed, lost)
 
     def step(self, is_flushing: bool) -> None:
-        """Starts a salvage unless a flush runs, or prepares a little more of the refill of lost ranges, if either is due."""
+        """Does the next piece of healing that is due: it starts a salvage, or prepares lost ranges for their refill.
+
+        No salvage starts while a flush runs.
+        """
         damage = self._damage
         self.is_preparing = False
         if damage.incurable:
@@ -116,9 +119,9 @@ class Healing:
         )
 
     def _prepare_refill(self) -> Iterator[None]:
-        """Prepares each lost range, adds it to `to_refill`, and yields now and then.
+        """Copies the cached records of each lost range into the memtable, and adds the range to `to_refill`.
 
-        The summaries of its slots become unknown. They stay so until the refill is complete, because a scan of the range fails.
+        The summaries of the range's slots become unknown until the refill is complete. It yields now and then.
         """
         for lost in self._damage.lost:
             has_summaries = lost.end > SUMMARY_KEYS

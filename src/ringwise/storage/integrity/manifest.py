@@ -97,10 +97,10 @@ def tables_in(manifest: bytes) -> list[Table] | None:
 
 
 def session_ids_in(manifest: bytes) -> dict[str, bytes]:
-    """Returns the end of the *session ID* of each listed SSTable by file name, or nothing if the manifest is damaged.
+    """Returns the last part of each listed SSTable's *session ID*, by file name, or {} if the manifest is damaged.
 
-    Each `SstFileWriter` draws its own ID, and stores it as text in its file. The manifest has it as the beginning of the file's
-    unique ID (table/unique_id.cc). Like RocksDB, the function ignores a half-written last edit.
+    That ID identifies a file: each `SstFileWriter` draws its own, and stores it as text in the file. The manifest has it as
+    the beginning of the file's unique ID (table/unique_id.cc). Like RocksDB, the function ignores a half-written last edit.
     """
     try:
         listed = _listed_in(manifest[: _end_of_whole_edits(manifest)]) or ()

@@ -117,7 +117,10 @@ class CommitLog:
         return offset
 
     def end_segment(self) -> None:
-        """Switches to the next segment unless the present one is empty. If the next file is missing, it only has that created."""
+        """Switches to the next segment, unless the present segment is empty.
+
+        If the next segment's file does not exist yet, it only asks a worker to create that file, and does not switch.
+        """
         if self._next is None:
             if not self._creating:
                 self._prepare_segment()
@@ -246,9 +249,9 @@ def segments_of(disk: Disk) -> list[str]:
 
 
 def check_segments(disk: Disk) -> None:
-    """Raises LogMissing if a log that has been opened before has no files, or lacks its second newest file.
+    """Raises LogMissing if the log has no files, or lacks its second newest file, which has the last writes.
 
-    That file has the last writes. Gaps in older files are found by the replay.
+    Call it only for a log that has been opened before. The replay finds gaps in older files.
     """
     names = segments_of(disk)
     if not names:

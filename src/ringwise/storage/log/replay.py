@@ -99,7 +99,7 @@ class Replay:
         self.size_bytes += len(chunk)
 
     def summarized(self) -> dict[bytes, bytes]:
-        """Returns the records that the stored summaries assume, by row key, for the keys where the engine may have others.
+        """Returns the record that the stored summaries count, by row key, for each key where the engine may return another.
 
         These are the keys of an unfinished flush, and the replayed keys of dropped slots, which count as absent.
         """
@@ -184,7 +184,10 @@ class Replay:
 
 
 def _was_evicted(present: bytes, record: bytes, is_delta: bool) -> bool:
-    """Returns whether the logged `record` leaves its key of a `memory` bucket absent. A linearizable key is never evicted."""
+    """Returns whether a key of a `memory` bucket is absent after the logged `record`, and so counts as evicted.
+
+    That is so after a removal, or a delta without a `present` record. A linearizable key is never evicted.
+    """
     if is_linearizable(present) or is_linearizable(record):
         return False
     return not record or (is_delta and not present)

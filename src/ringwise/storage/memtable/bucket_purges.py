@@ -42,7 +42,7 @@ class BucketPurges:
             self.release(())
 
     def release(self, prefixes: Collection[bytes]) -> None:
-        """Stops holding these buckets, and begins a purge of all that are not held, if one is due."""
+        """Stops holding these buckets. If a purge is due, it begins, and spares only the buckets that are still held."""
         self.held.difference_update(prefixes)
         if self._is_due:
             self._is_due = bool(self.held)

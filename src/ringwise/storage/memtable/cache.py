@@ -50,7 +50,7 @@ class RecordCache:
         return record
 
     def peek_many(self, slots: Iterable[int], row_keys: Iterable[bytes]) -> list[bytes | None]:
-        """Returns each key's cached record or None, and counts as no use. It does not find a pinned record that was evicted."""
+        """Returns each key's cached record or None, without changing the LRU order. It misses evicted records of pinned keys."""
         shards = self._shards
         count = self.shard_count
         return [shards[slot % count].get(row_key) for slot, row_key in zip(slots, row_keys, strict=True)]
@@ -128,7 +128,10 @@ class RecordCache:
                 self._evict(shard)
 
     def pass_by(self, slot: int, records: dict[bytes, bytes]) -> None:
-        """Does the same as `insert_flushed`, but adds no new keys. It calls `on_evicted` with one row key of each bucket."""
+        """Updates those flushed records of one slot whose keys are cached or pinned already, and caches no others.
+
+        It calls `on_evicted` with one row key of each bucket.
+        """
         shard = self._shards[slot % self.shard_count]
         pinned = self.pinned
         if pinned or (shard and any(map(shard.__contains__, records))):

@@ -28,7 +28,7 @@ class CacheShares:
         summaries.remains.bytes_max = int(bytes_max * REMAINS_SHARE)
 
     def lend(self) -> None:
-        """Gives the summaries and the engine what they need now. Call it after each flush."""
+        """Lends the summaries and the engine's filters the cache memory that they need. Call it after each flush."""
         spare = int(self._bytes_max * LENT_CACHE_SHARE)
         summaries = min(spare, max(0, self._summaries.memory_bytes - SUMMARY_BYTES))
         self._unlent_bytes = self._bytes_max - summaries - self._engine.take_memory(spare - summaries)

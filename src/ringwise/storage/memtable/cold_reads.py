@@ -113,9 +113,9 @@ class ColdReads:
         return True
 
     def read_now(self, slot: int, row_key: bytes, keep: bool = True, known: bytes = b"") -> bytes | None:
-        """Reads a record on the event loop if that is quick, and caches it with `keep`. Returns None if it needs `load`.
+        """Returns a record if the event loop can read it quickly, or None if it needs `load`. With `keep`, it is cached.
 
-        If a large collection has the checksum with which `known` begins, the result may be only that, which saves decoding it.
+        If `known` begins with a large collection's checksum, only the checksum may be returned, which saves decoding.
         """
         # hot path
         if row_key in self._callbacks or self._now_keys >= NOW_KEYS_MAX:  # B1: earlier operations come first

@@ -56,7 +56,7 @@ class DroppedRows:
         return (lambda slot, row_key: slots[slot] == 1 and is_void(row_key)) if slots else None
 
     def freeze(self) -> Pairs:
-        """Returns the row that a beginning flush has to write or delete, if there is one."""
+        """Returns the row in which a beginning flush stores what is hidden, its deletion, or [] if neither is needed."""
         was_stored = self._is_stored
         self._is_stored = bool(self.slots or self.unreclaimed_bytes)
         if self._is_stored:

@@ -132,7 +132,7 @@ class Records:
     def find(self, slot: int, row_key: bytes, known: bytes = b"") -> bytes | None:
         """Returns the row's record, b"" if the row is surely absent, or None if the record has to be loaded with `load`.
 
-        If the record has the checksum with which `known` begins, the result may be only that checksum.
+        If `known` begins with the record's checksum, the caller has the record already, and may get only the checksum.
         """
         # hot path
         if self._memory_buckets and (bucket := self._memory_buckets.get(row_key[:BUCKET_BYTES])):
@@ -205,10 +205,10 @@ class Records:
     def replace_many(
         self, slots: Sequence[int], row_keys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:
-        """Puts those records from another node that need no merge, and returns the indexes of the others.
+        """Stores those records from another node that need no merge, and returns the indexes of the records that do.
 
-        A record or a delta needs no merge if the row's present record has the checksum in `bases`. Most whole records need none
-        either if the row is absent.
+        A record or a delta needs no merge if the row's present record has the checksum in `bases`. If the row is absent, most
+        whole records need no merge either.
         """
         # hot path: `find` and `put` for a frame, in one loop.
         tables = self.tables
@@ -243,7 +243,7 @@ class Records:
     def _note_written(
         self, slots: Iterable[int], row_keys: Iterable[bytes], before: Iterable[bytes], records: Iterable[bytes]
     ) -> None:
-        """Appends writes to the journal of the summaries, except for the rows in `Summaries.aside`."""
+        """Appends writes to the summaries' journal of changes, except for rows whose writes are put aside (summaries.py)."""
         # hot path
         if self._aside:
             is_new = list(map(not_, map(self._aside.__contains__, row_keys)))
@@ -261,9 +261,9 @@ class Records:
     def _change(
         self, slot: int, row_key: bytes, listed: bytes, base: bytes, record: bytes
     ) -> tuple[bytes, bytes] | None:
-        """Returns the row's records before and after it takes `record` from another node, or None if `record` needs a merge.
+        """Returns the row's (old, new) records if it can take `record` from another node without a merge, and otherwise None.
 
-        `listed` is the memtable's record, which does not match `base`, or _UNLISTED if the cache or the disk may have the row.
+        `listed` is the memtable's record, which does not match `base`, or _UNLISTED if the row may be elsewhere.
         """
         # hot path
         found = self._find_older(slot, row_key) if listed is _UNLISTED else listed

@@ -170,7 +170,10 @@ class SlotDrops:
         self._reclaiming_bytes = 0 if self._purge is not None else self._dropped.unreclaimed_bytes
 
     def end_reclaiming(self, has_succeeded: bool) -> bool:
-        """Returns whether the ended rewrite has freed space of dropped slots. If so, the caller has to flush to store that."""
+        """Notes that the engine's rewrite of its files has ended, and returns whether it has freed space of dropped slots.
+
+        If so, the caller has to flush, which stores that fact.
+        """
         size_bytes = self._reclaiming_bytes * has_succeeded
         self._reclaiming_bytes = 0
         self._dropped.unreclaimed_bytes -= size_bytes
@@ -179,7 +182,10 @@ class SlotDrops:
     # -- private
 
     def _weigh(self, request: _Request, slots: Sequence[int]) -> Iterator[None]:
-        """Notes the size of each slot in `request.sizes`, until they have BTREE_BYTES_MAX in the B-tree. Yields after each."""
+        """Notes the size of one slot after another in `request.sizes`, and yields after each.
+
+        It stops early once the noted slots have BTREE_BYTES_MAX in the B-tree.
+        """
         btree_bytes = 0
         for slot in slots:
             request.sizes[slot] = 0
@@ -238,7 +244,7 @@ class SlotDrops:
         )
 
     def _forget_notes(self) -> Iterator[None]:
-        """Removes the hidden rows from the remains of dead records and from the notes of expired keys. Yields now and then."""
+        """Removes the hidden rows from what the summaries remember of dead records and expired keys. Yields now and then."""
         remains = self._summaries.remains
         has = self._dropped.has
         row_keys = list(remains.by_row)

@@ -112,7 +112,7 @@ class PageFlush:
         return key in self._writers
 
     def row_of(self, key: bytes, record: bytes) -> bytes:
-        """Returns the row that the engine stores for a decoded record: the prepared one, or else the whole encoded record."""
+        """Returns the bytes that the engine stores for a decoded record: its prepared head, or else its whole encoding."""
         if key in self._writers:
             return self._writers[key][2].row
         return as_one_row(record, self._may_have_pages(key) and snapshot_in(record) is None)
@@ -135,7 +135,7 @@ class PageFlush:
                 yield run
 
     def _page_rows(self) -> Iterator[tuple[bytes, bytes]]:
-        """Returns the new pages, the deletions of pages and the heads of lost records, as ascending rows."""
+        """Returns the ascending rows that write new pages, delete freed pages, and mark lost collections as damaged."""
         deleted = merge(*[each.storage_keys() for each in self._free_list.deleted])  # a page may be there twice
         staged = [each.pages for each in self._staged if isinstance(each, StagingWriter)]
         new = chain.from_iterable(sorted(staged + [writer.pages for _, _, writer in self._writers.values()]))
@@ -150,8 +150,9 @@ class PageFlush:
         return self._free_list.rows()
 
     def commit(self) -> Iterator[None]:
-        """Puts the new free list into effect once the engine has the flush, moves the written pages to the page cache, and
-        answers the stagings. It yields now and then.
+        """Updates memory once the engine has the flush, and yields now and then.
+
+        It puts the new free list into effect, caches the written pages, and runs the callbacks of `Store.stage`.
         """
         self._free_list.commit()
         self._reader.unfinished = {}

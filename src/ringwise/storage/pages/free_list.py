@@ -64,11 +64,11 @@ class FreeList:
         return sum(len(each.numbers) for each in self.unused(now_ms)) * PAGE_BYTES
 
     def staged_slots(self) -> set[int]:
-        """Returns the slots with listed pages that may yet get a head: those of unfinished or replayed collections."""
+        """Returns the slots whose pages on the free list may yet get a head: those of unfinished or replayed collections."""
         return {int.from_bytes(each.prefix[:2]) for each in self.freed if isinstance(each.pin(), Fork)}
 
     def rows_for(self, freed: Collection[FreedPages]) -> Pairs:
-        """Returns the row that a flush writes or deletes to replace the stored list by `freed`, if one is needed."""
+        """Returns the row with which a flush stores `freed` as the free list, its deletion, or [] if neither is needed."""
         if not freed:
             return [(KEY, b"")] if self.freed else []
         return [(KEY, msgpack.encode([(each.prefix, each.numbers.words) for each in freed]))]
@@ -117,9 +117,9 @@ class NextFreeList:
             each.freed_ms = self._now_ms
 
     def take(self, numbers: PageSet, snapshot: StoredSnapshot) -> None:
-        """Takes these pages off the free list, because the newly stored `snapshot` uses them.
+        """Takes these pages off the free list, because the newly stored version `snapshot` of their collection uses them.
 
-        Older states in memory may still read these pages. So each gets a reference to `snapshot`, which keeps its pages alive.
+        Older states in memory may still read these pages. So each state gets a reference to `snapshot`, which keeps them.
         """
         for each in self._kept.pop(snapshot.prefix):
             if (pin := each.pin()) is not None:

@@ -86,7 +86,10 @@ class LostCollections:
 
 
 def _since(snapshot: Snapshot, page: Reference | None = None) -> Iterator[Snapshot]:
-    """Yields `snapshot` and those that later flushes have made from it. It stops before the first that lacks `page`."""
+    """Yields `snapshot`, a stored version of a collection, and the versions that later flushes have made from it.
+
+    It stops before the first version that lacks `page`.
+    """
     yield snapshot
     while (flushed := snapshot.flushed) is not None and (page is None or page not in flushed.freed):
         yield (snapshot := flushed.snapshot)

@@ -4,6 +4,8 @@
 
 Invariant: all states in memory that were read from one head, or stored as it, have the same `StoredSnapshot`. So the end of that
 object tells when the pages that the next flush has replaced may be deleted (free_list.py).
+
+A *snapshot* here is one stored version of a collection, and not a part of a backup.
 """
 
 from __future__ import annotations
@@ -54,7 +56,10 @@ class PageFault(NamedTuple):
 
 
 class Fork:
-    """Keeps the pages of a collection that is being built, or that a start has replayed, while no stored head names them."""
+    """A token that keeps pages from deletion while no stored head names them, as long as it is referenced.
+
+    Such pages belong to a collection that is being built, or that a start has replayed.
+    """
 
     __slots__ = ("__weakref__", "base", "later")
 
@@ -105,7 +110,7 @@ class StoredSnapshot(Snapshot):
     def load_to_change(self, reference: Reference) -> Page:
         """Returns a page that the caller is about to copy and change.
 
-        The copy replaces it, so it is cached only if it needs the disk: the caller may then start over, and need it again.
+        The copy will replace the page. So the page is cached only if its read is slow, as the caller may then start over.
         """
         # hot path
         key = self.prefix + reference[:NUMBER_BYTES]
@@ -211,9 +216,9 @@ class PageReader:
         self._threads_in_turn: set[int] = set()
 
     def in_turn[T](self, job: Callable[[], T]) -> T:
-        """Runs the job under a lock, which the job releases while it waits for a page from the disk.
+        """Runs the job under a lock that lets only one job compute at a time, and returns the job's result.
 
-        Several computing threads would leave the event loop too small a share of the interpreter lock.
+        The lock is released while the job waits for the disk. Several computing threads would starve the event loop.
         """
         with self._computing:
             self._threads_in_turn.add(get_ident())
@@ -223,7 +228,7 @@ class PageReader:
                 self._threads_in_turn.remove(get_ident())
 
     def opened(self, key: bytes, stored: bytes) -> bytes:
-        """Returns what `decoded` does, but LOST if the key's collection is known to have a damaged page."""
+        """Returns a stored row, decoded if it is an intact head. Returns LOST for a collection with a known damaged page."""
         # hot path
         if self.lost and key in self.lost:
             return LOST

@@ -4,6 +4,8 @@ Those remain if a head was replaced unread: it was damaged, or a flush could not
 
 Invariant: a generation is freed only if all rows of its slot and bucket were intact, and no state in memory had it before or
 after they were read. Only such a state can give a head to pages that have none.
+
+A *generation* is the pages that a collection has stored since it was built.
 """
 
 from __future__ import annotations

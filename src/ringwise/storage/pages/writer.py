@@ -7,6 +7,8 @@ A record of another generation, or a DEL, frees all stored pages. A *fork* is a 
 such as one that was staged. It has some pages on the free list, which its flush takes off that.
 
 Invariant: until `commit`, nothing has changed that a reader or a later flush relies on.
+
+A *snapshot* is one stored version of a collection. A *generation* is the pages that a collection has stored since it was built.
 """
 
 from __future__ import annotations
@@ -47,7 +49,10 @@ FEW_FREED = 1_024
 
 
 def as_one_row(record: bytes, may_page: bool) -> bytes:
-    """Encodes a record that is wholly in memory. With `may_page`, a collection of suitable size becomes a head without pages."""
+    """Encodes a record that is wholly in memory as a single row of the engine.
+
+    With `may_page`, a medium-sized collection is encoded as a head that contains all of its members.
+    """
     state = heads.collection_in(record)
     if state is None or not (may_page and heads.is_inline(state) and heads.gets_head(state)):
         return encoded(record)
@@ -192,7 +197,10 @@ class CollectionWriter(_PageWriter):
         return map(self._stored.prefix.__add__, self._freed) if self._stored else iter(())
 
     def commit(self) -> bytes:
-        """Links the old snapshots to the new one, once the engine has the flush. Returns the record without its written pages."""
+        """Points the collection's older snapshots to the new snapshot, once the engine has the flush.
+
+        Returns the record, which now only refers to the written pages instead of holding them.
+        """
         stored = self._stored
         before = self._before
         self._after.found_names = before.found_names
@@ -225,7 +233,7 @@ class CollectionWriter(_PageWriter):
         return heads.encode_head(self.record, self._trees, generation)
 
     def _take_below(self, page: Page, free: PageSet) -> None:
-        """Adds the stored pages below `page` to `_taken` if they are `free`, and otherwise to `_kept`.
+        """Collects the stored pages below `page`: in `_taken` if they are on the `free` list, and otherwise in `_kept`.
 
         It does not descend below a page that is not free, since that page's whole subtree belongs to the stored record.
         """
@@ -242,7 +250,10 @@ class CollectionWriter(_PageWriter):
                 self._kept.add(child)
 
     def _unkept(self, page: Page) -> Iterator[Reference]:
-        """Yields the references below the stored `page` that the new record lacks, and takes the others out of `_kept`."""
+        """Yields the stored pages below `page` that the new record no longer uses, as references.
+
+        The pages that it still uses are removed from `_kept`.
+        """
         if self._stored is None or isinstance(page, Leaf):
             return
         unkept = children = cast("list[Reference]", page.children)

@@ -75,7 +75,10 @@ class BucketSummary(BucketTree):
         return super()._append_entry()
 
     def open(self, slot: int) -> int:
-        """Returns the index of the slot's entry, which may be changed until the next flush. A running flush keeps a copy."""
+        """Prepares the slot's entry for a change, and returns its index. Call it again after a flush has begun.
+
+        A running flush keeps a copy of the old entry.
+        """
         entry = self.changed.get(slot)
         if entry is None:
             entry = self.changed[slot] = self.entry_of(slot)

@@ -108,7 +108,10 @@ class DueRecords:
     def _judge_all(
         self, question: DueQuestion, row_keys: Sequence[bytes], then: Callable[[list[Verdict]], None]
     ) -> None:
-        """Calls `then` with the verdicts on these settled rows, from memory or a worker, and keeps the remains of dead ones."""
+        """Judges the records of these rows, from memory or in a worker, and calls `then` with the verdicts.
+
+        The rows must be settled (summaries.py). It remembers enough of each dead record to save a second read (remains.py).
+        """
         slots = list(map(slot_of_row, row_keys))
         known = self._summaries.remains
         verdicts: list[Verdict] = []
@@ -189,10 +192,10 @@ class DueRecords:
         return verdict
 
     def _note_expired(self, verdicts: list[Verdict], is_flushed: bool) -> list[tuple[bytes, int]]:
-        """Updates the notes of expired keys (expired.py) from the verdicts on the records that have not changed since their read.
+        """Updates the notes of expired keys (expired.py) from the verdicts, except for records that have changed since.
 
-        If a flush has ended since, a record that is not in memory may have changed unseen. The result has (row key, 0) for each
-        such record that had expired, which the caller has to check again.
+        With `is_flushed`, a flush has ended since the read, so a record that is not in memory may have changed unseen.
+        Returns (row key, 0) for each such record that had expired, which the caller has to check again.
         """
         summaries = self._summaries
         if not summaries.expired.count:

@@ -5,6 +5,8 @@ cannot remove soon, it *notes* the key here, with its size. DBSIZE and quotas su
 A cluster that collects in time has next to no notes.
 
 Invariant: a noted record has expired, and is in the counts as a key. Whatever replaces the record removes its note.
+
+A bucket's notes are divided by hash into *groups*, each of which is one row of the engine.
 """
 
 from __future__ import annotations

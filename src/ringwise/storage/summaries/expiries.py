@@ -57,9 +57,9 @@ class Expiries:
         self._buckets = buckets
 
     def note(self, row_key: bytes, due_before_ms: int, life: Lifetime) -> None:
-        """Makes sure that a just written key of a watched bucket is checked when it, or one of its fields, expires.
+        """Schedules a check for when a just written key or one of its fields expires, if key events watch the key's bucket.
 
-        The replaced record's entry at `due_before_ms` is enough if it is still ahead, and no later than the key's expiry.
+        No new check is needed if the old record's entry, at `due_before_ms`, is still ahead and not after the key's expiry.
         """
         if row_key[:BUCKET_NUMBER_BYTES] not in self._buckets:
             return
@@ -79,7 +79,7 @@ class Expiries:
         return bool(self._is_reading or self._due or self._next_row is not None or self._summaries.unsettled)
 
     def find(self, until_ms: int, then: ExpiredCallback) -> None:
-        """Either reads more of the expiry index, or checks some records and tells `then` which have expired by `until_ms`."""
+        """Advances the search: reads more of the expiry index, or tells `then` which due keys have expired by `until_ms`."""
         self._summaries.settle(2 * SETTLE_RUN)
         if self._is_reading:
             return
@@ -123,7 +123,7 @@ class Expiries:
         self._next_row = next_row if rows else None
 
     def _read(self, row_keys: list[bytes], until_ms: int) -> dict[bytes, field_times.Expiries]:
-        """Reads these records in a worker, and returns the expiries just before and after `until_ms` of each, by row key."""
+        """Reads these records in a worker. Returns each one's last expiry up to `until_ms` and its next expiry, by row key."""
         records = map(
             checked, read_each(self._engine, [storage_key(slot_of_row(row_key), row_key) for row_key in row_keys])
         )

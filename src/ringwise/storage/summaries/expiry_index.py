@@ -76,7 +76,7 @@ class FrozenExpiryIndex:
 
 
 class KeyExpiryIndex:
-    """One such index. An *entry* is a row key with its due time."""
+    """An expiry index: the ordinary one, or that of the parked records. An *entry* is a row key with its due time."""
 
     def __init__(self, engine: Engine, worker: Worker, kind: bytes = DUE) -> None:
         self._kind = kind
@@ -106,12 +106,13 @@ class KeyExpiryIndex:
         entries[row_key] = None
 
     def park(self, row_key: bytes, dead_ms: int) -> None:
-        """Adds an entry that is due at once. The key's hash sets its second, so that the entries of one key coincide."""
+        """Adds an entry for a dead record that is due at once. Its time comes from the key's hash, so repeated entries merge."""
         self.add(row_key, min(dead_ms, 1000 * (xxh3_64_digest(row_key)[0] % PARKED_SECONDS)))
 
     def needs_entry(self, life: Lifetime, before_ms: int) -> bool:
-        """Returns whether a write needs a new entry: if it brings the due time forward from `before_ms`, if the record outlasts
-        its key for long, or if the old entry may have been parked.
+        """Returns whether a written record needs a new entry. `before_ms` is the due time of the record that it replaces.
+
+        It does if it is due earlier, if it stays long after its key has expired, or if the old entry may have been parked.
         """
         return (
             life.due_ms < before_ms
@@ -184,7 +185,10 @@ class KeyExpiryIndex:
             self._next_key = min(self._next_key or first, first)
 
     def between(self, first: int, last: int) -> tuple[list[bytes], bytes]:
-        """Returns the row keys in memory that are due in the seconds first..last, and the `start` to `read` the engine's from."""
+        """Returns the row keys in memory that are due in the seconds first..last.
+
+        It also returns the `start` that `read` needs to find the engine's entries of these seconds.
+        """
         row_keys: list[bytes] = []
         for entries in (self._frozen.entries if self._frozen else {}, self._entries):
             seconds = range(first, last + 1) if last - first < len(entries) else sorted(entries)

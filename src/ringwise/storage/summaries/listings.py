@@ -93,7 +93,10 @@ class Listings:
         self.is_busy = False
 
     def digests(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
-        """Implements `Store.digests` (core/local/interface.py). A listing of all slots may also correct wrong Merkle leaves."""
+        """Queues a listing of (row key, checksum) pairs for `Store.digests`, or returns False if too many listings wait.
+
+        A listing of all slots may also correct wrong Merkle leaves.
+        """
         if len(self._waiting) >= LISTINGS_MAX:
             return False
         self.add(Listing(start, end, limit, wanted, partial(self._answer, start, not wanted, then)))
@@ -182,7 +185,10 @@ class Listings:
         self._end(listing, [entry for entry in entries if entry.digest])
 
     def _waits_for_pages(self, listing: Listing, record: bytes) -> bool:
-        """Returns whether a counted listing needs the disk to learn when a record expires (S10). If so, it begins again later."""
+        """Returns whether a listing that computes counts has to wait for the disk, to learn when a large collection expires.
+
+        If so, a worker reads the collection's pages, and the listing then begins again (S10).
+        """
         if not listing.counted or type(record) is bytes or quick_lifetime(record) is not None:
             return False
         self._worker.submit(partial(lifetime, record), partial(self._begin_again, listing))

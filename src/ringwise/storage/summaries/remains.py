@@ -30,7 +30,7 @@ ENTRIES_MAX = 150_000  # Python rebuilds a dictionary in one go
 
 
 def remains_of(slot: int, row_key: bytes, record: bytes, life: Lifetime, until_ms: int) -> Remains | None:
-    """Returns the remains of a record, or None if it still has a value at `until_ms` or is of a kind that has none."""
+    """Returns the remains of a record that is dead at `until_ms`. Returns None for a live record, or a kind without remains."""
     # hot path
     if type(record) is not bytes or record[FORM_AT] not in (GENERAL, ROWS) or not is_dead(record, until_ms):
         return None
@@ -87,7 +87,7 @@ class KnownRemains:
         return taken
 
     def strike_out(self, written: Sequence[bytes]) -> dict[bytes, Remains]:
-        """Forgets these rows, also for the reads that are under way. Returns the remains that they had, by row key."""
+        """Forgets the remains of these just written rows, and returns them by row key. Running reads will not add them back."""
         for unwritten in self.reading:
             unwritten.difference_update(written)
         self.take_gone(written)

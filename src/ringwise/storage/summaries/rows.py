@@ -8,6 +8,8 @@
 
 A flush writes the rows that have changed. These keys sort behind all storage keys, so release 0.3.0 does not see them. If it has
 flushed since, the offset in the head is not that of the engine, and all summaries are made anew.
+
+The `Head` here is the summaries' header, and not the head of a large value.
 """
 
 from __future__ import annotations
@@ -53,7 +55,10 @@ class FrozenSummaries:
     """The summaries as they were when a flush began. Make it only when they include all writes."""
 
     def __init__(self, summaries: Summaries, head: Head) -> None:
-        """Completes `head`, in which the caller has set the offset and the scrub's progress. Empty buckets leave `summaries`."""
+        """Freezes the summaries, and removes the empty buckets from them.
+
+        The caller has set the log offset and the scrub's progress in `head`. The other fields are filled in here.
+        """
         self._expiry_index = summaries.expiry_index.freeze()
         self._parked = summaries.parked.freeze()
         self._expired = summaries.expired.freeze()

@@ -85,7 +85,7 @@ class Scrub:
         self._healings += 1
 
     def freeze(self, log_offset: int) -> Head:
-        """Returns the head, with the scrub's progress, that the flush up to `log_offset` stores with the summaries."""
+        """Returns the summaries' header (rows.py) for the flush up to `log_offset`, with the scrub's progress in it."""
         self._unflushed = 0
         return Head(log_offset, scrub_slot=self._slot, scrubbed_ms=self._ended_ms)
 

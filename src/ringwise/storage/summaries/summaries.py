@@ -121,10 +121,10 @@ class Summaries:
     # -- buckets and slots
 
     def set_live_buckets(self, live: frozenset[bytes], is_void: Callable[[bytes], bool] | None) -> None:
-        """Sets the live buckets, which alone are in the Merkle tree, and discards the summaries of void ones.
+        """Sets the live buckets, which alone are in the Merkle tree, and discards the summaries of void buckets.
 
-        If `is_void` is None, the previous one stays. A bucket that is neither keeps its summary, since the node may yet learn of
-        it.
+        If `is_void` is None, the previous function is used. A bucket that is neither live nor void keeps its summary, since
+        the node may yet learn of it.
         """
         self.fold()
         self.live = live
@@ -196,7 +196,10 @@ class Summaries:
         return counts.unpack(sum(compress(by_slot.values(), map(wanted.__getitem__, by_slot))))
 
     def sizes_of(self, prefixes: Collection[bytes]) -> dict[bytes, tuple[int | None, int]]:
-        """Estimates (keys, bytes) for each bucket, and settles no row. Keys are None instead of 0 while a slot is not ready."""
+        """Returns an estimate of (keys, bytes) for each bucket, by prefix, without settling any row.
+
+        While some slot is not ready, a count of 0 keys is uncertain, and is given as None.
+        """
         self.fold()
         totals = {each: counts.unpack(self.buckets[each].total if each in self.buckets else 0) for each in prefixes}
         keys = {prefix: each.keys for prefix, each in totals.items()}
@@ -220,7 +223,10 @@ class Summaries:
             bucket.flushed()
 
     def occupied(self, prefix: bytes) -> bytes:
-        """Returns a 1 for each slot where the bucket may have rows, or b"", for all slots, if it is not live or not sparse."""
+        """Returns a byte for each slot, which is 1 if the bucket may have rows there.
+
+        Returns b"", which means all slots, if the bucket is not live or uses more than SPARSE_SLOTS slots.
+        """
         bucket = self.buckets.get(prefix)
         used = (bucket.entries, self.written_slots) if bucket else (self.written_slots,)
         if prefix not in self.live or max(map(len, used)) > SPARSE_SLOTS:
@@ -233,9 +239,9 @@ class Summaries:
     def with_keys(self, prefix: bytes, start: int, end: int, limit: int) -> tuple[bytearray, int, dict[int, int]]:
         """Finds the slots between two positions that a scan has to read, because the bucket may have existing keys there.
 
-        Returns a 1 for each such slot, the position up to which that holds (after `limit` such slots at most), and the Merkle
-        root of each skipped slot that has only dead records. The bytes are empty, and no slot is skipped, for a `memory` bucket
-        or unless most of the bucket's records are dead.
+        Returns a byte for each slot (1: read it), the position at which the search has stopped, after `limit` such slots at
+        most, and the Merkle root of each skipped slot that has only dead records. Slots are skipped only if most of the
+        bucket's records are dead, and never in a `memory` bucket. Otherwise the bytes are empty.
         """
         bucket = self.buckets.get(prefix)
         expired = self.expired.by_slot(prefix)

@@ -27,7 +27,7 @@ _GROUP, _REST = slice(2 + BUCKET_BYTES), slice(2 + BUCKET_BYTES + HASH_BYTES, No
 
 
 class PartHashes(RecordPage):
-    """The hashes of the parts from `start` on, each of which has 2 ** `part_bits` positions."""
+    """Collects the hashes of the parts of the range from `start` to `end`. Each part has 2 ** `part_bits` positions."""
 
     def __init__(self, start: int, end: int, part_bits: int) -> None:
         super().__init__(BYTES_MAX)
@@ -36,7 +36,7 @@ class PartHashes(RecordPage):
         self._hashes = [0] * (end - start >> part_bits)
 
     def add_memory(self, live: Collection[bytes]) -> None:
-        """Adds those records of `in_memory` to their parts' hashes that lie in the range and in the `live` buckets."""
+        """Adds the memtables' records (`in_memory`) to their parts' hashes, if they are in the range and a `live` bucket."""
         hashes = self._hashes
         hashed = xxh3_64_intdigest
         part_bits = self._part_bits

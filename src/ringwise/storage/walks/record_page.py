@@ -53,7 +53,10 @@ class RecordPage:
         then(list(compress(zip(row_keys, found, strict=False), found)), upto)
 
     def _to_send(self, record: bytes) -> bytes:
-        """Returns the record, only its checksum if it is a large collection (V4) or too long, or UNKNOWN if it is cut short."""
+        """Returns what the new owner gets for a record, which is usually the record itself.
+
+        It is only the checksum for a large collection (V4) or a record above `bytes_max`, and UNKNOWN for a truncated record.
+        """
         size = len(record)
         if size <= FORM_AT:  # cut short
             return UNKNOWN

@@ -76,7 +76,10 @@ def search(
     names: list[tuple[int, bytes]] | None,
     upto: int,
 ) -> None:
-    """Calls `then` with the (row key, selected part) pairs of the rows in `names`, or None if `names` is None, and `upto`."""
+    """Reads the records of the rows in `names`, and calls `then` with their (row key, selected part) pairs and `upto`.
+
+    If `names` is None, because the walk has failed, `then` gets None instead of the pairs.
+    """
     if names is None:
         then(None, upto)
         return

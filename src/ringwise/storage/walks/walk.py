@@ -157,7 +157,10 @@ class Walks:
         return rows, upto
 
     def _unsorted_records(self, walk: Walk) -> tuple[Table, int]:
-        """Returns the memtables' records for a walk in one slot, and perhaps others, and the position up to which it has all."""
+        """Returns the memtables' records for a walk within one slot, and the position up to which they are complete.
+
+        They may include records outside the walk's range.
+        """
         records: Table = {}
         upto = walk.end
         for layer in self._layers():
@@ -226,7 +229,10 @@ class Walks:
         return present
 
     def _update_indexes(self, slot: int) -> bool:
-        """Updates the indexes of a slot's large tables. Returns False if a worker has to, after which waiting walks resume."""
+        """Updates the indexes of a slot's large tables, and returns whether all are ready.
+
+        If not, a worker is updating them, and the waiting walks resume afterwards.
+        """
         ready = True
         for layer in self._layers():
             table = layer[slot] if slot < len(layer) else {}
@@ -329,7 +335,10 @@ class _Index:
         return cut(rows, end, walk.limit)
 
     def unsorted(self, start: int, end: int, limit: int) -> tuple[list[bytes], int]:
-        """Returns whole groups with about `limit` row keys from `start` on, and the position, at most `end`, that they reach."""
+        """Returns about `limit` unsorted row keys from the position `start` on, in whole groups.
+
+        It also returns the position, at most `end`, up to which they are complete.
+        """
         row_keys: list[bytes] = []
         size = 0
         for number, group in enumerate(self._groups_in(start, end), start >> _GROUP_SHIFT):
