@@ -113,7 +113,9 @@ class Availability:
         return Verdict(tone, text, " ".join(details))
 
     def _buckets(self, default: Level, usual: Shares) -> list[str]:
-        """Returns a sentence for each bucket that is neither fully available, nor as available as the `usual` ones."""
+        """Returns a sentence for each bucket that is not fully available, unless its shares are the `usual` ones of the
+        headline.
+        """
         of_cluster = LOCAL_QUORUM if self._topology.spans_datacenters else QUORUM
         known = {(default, range(SLOTS)): usual}
         sentences = []

@@ -2,7 +2,8 @@
 
     a task ─▶ its sections (reader.py) ─▶ their files (engine_files.py) ─▶ fetched (fetched_files.py) ─▶ batches (tasks.py)
 
-These modules are in storage/backups/. Only the last step may run in another process.
+A *task* is the part of a restore that covers some slots. These modules are in storage/backups/.
+Only the last step may run in another process.
 """
 
 from __future__ import annotations
@@ -78,8 +79,8 @@ class BackupDonor:
     """
 
     def __init__(self, backup: Backup, remote: Mapping[Path, RemoteFile], room_bytes: int) -> None:
-        """Checks that no snapshot lacks an SSTable. `remote` has the files that are not on this machine, by the paths that they
-        get here. About `room_bytes` of them are kept.
+        """Prepares to read the backup, and checks that no snapshot lacks an SSTable. `remote` has the files that must be
+        fetched, by their future local paths. The fetched files may take about `room_bytes` on this machine.
         """
         self.backup = backup
         sizes: defaultdict[Path, dict[Path, int]] = defaultdict(dict)  # by snapshot
@@ -166,7 +167,9 @@ class BackupDonor:
 
     @contextmanager
     def _present(self, paths: Paths, number: int | None = None) -> Iterator[None]:
-        """Keeps these files on this machine during the block. `FetchedFiles.expect` has announced this use as `number`."""
+        """Fetches these files, and keeps them on this machine during the block. `number` identifies this use of the files, if
+        `FetchedFiles.expect` has announced it.
+        """
         with self._fetched.held(_all_of(paths), number):
             if damage := self._fetch(paths):
                 raise BackupUnusable(". ".join(damage.values()))

@@ -201,7 +201,9 @@ def _update_links(members: list[MemberStatus], lines: str) -> None:
 
 
 def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
-    """Adds the reply to RW.MEMBERS STATUS: the change under way, any outage, and each member's slots and location."""
+    """Fills in `cluster` from a node's reply to RW.MEMBERS STATUS: the change under way, any outage, and each member's slots
+    and location.
+    """
     cluster.change = change_status(reply)
     if cluster.change is not None:
         percents = {member.name: member.fill_percent for member in cluster.members if member.filling}
@@ -253,8 +255,8 @@ def _listed(line: str) -> MemberStatus:
 
 
 def _member_status(node: NodeClient, known: dict[str, str], line: str) -> tuple[MemberStatus, dict[str, str]]:
-    """Asks the member in a line of CLUSTER NODES, and returns its status and its INFO, which is empty without an answer. `node`
-    has listed the member, and `known` is the INFO of `node`.
+    """Returns the status and the INFO of the member in one `line` of CLUSTER NODES. The INFO is empty if the member does not
+    answer. `node` has sent the line, and `known` is the INFO of `node`.
     """
     member = _listed(line)
     member.address = known.get(f"address_{member.id}", member.own_address)
@@ -382,7 +384,7 @@ def _notes(cluster: ClusterStatus) -> list[str]:
 
 
 def shared_machines(members: list[MemberStatus]) -> dict[str, list[MemberStatus]]:
-    """Returns the members of each machine that has several, and is not the only machine of its data centre."""
+    """Returns the members by machine, for the machines that run several members but not their whole data centre."""
     machines: dict[str, list[MemberStatus]] = {}
     for member in members:
         machines.setdefault(member.machine, []).append(member)

@@ -39,7 +39,9 @@ class Download:
         self._snapshots: list[Path] = []  # on this machine; they count after `finish`
 
     def to_directory(self, member: Member, files: Sequence[SnapshotFile], directory: Path, show: Progress) -> int:
-        """Saves a member's snapshot, which counts after `finish`. Returns the bytes that its last snapshot there lacks."""
+        """Downloads a member's snapshot into the directory, where it becomes valid with `finish`. Returns the size of the
+        files that are new since the member's previous snapshot there.
+        """
         snapshot, previous = begin_snapshot(directory, self._backup, member.name, member.id)
         try:
             for file, pieces in self._files(member, files, show):

@@ -40,7 +40,7 @@ class KeptBucket(NamedTuple):
 
 
 class Flush(NamedTuple):
-    """A FLUSHDB, a FLUSHALL or a drop. Its number is the epoch of the topology that it has made, as far as the notes tell."""
+    """A FLUSHDB, a FLUSHALL or a drop of a bucket. Its number is the epoch in which it happened, as far as the notes tell."""
 
     number: int
     wall_ms: int
@@ -50,8 +50,8 @@ class Flush(NamedTuple):
 def flushes_in(notes: Collection[FlushNote], members: int) -> list[Flush]:
     """Returns the flushes that the notes of all members describe, the oldest first. `members` is the size of the cluster.
 
-    The note of a member that was away spans several epochs, and the others may have erased theirs. So an incarnation gets the
-    first epoch in which it can have ended. It then neither joins a flush that is known exactly, nor passes for a later one.
+    The note of a member that was away spans several epochs. If no other note dates a bucket's flush exactly, the flush gets
+    the earliest possible epoch that no exactly dated flush has. So it is not mistaken for such a flush, or for a later one.
     """
     exact = {note.epoch for note in notes if note.before + 1 == note.epoch}
     named: defaultdict[bytes, list[tuple[FlushNote, FlushedBucket]]] = defaultdict(list)
@@ -78,10 +78,10 @@ def flushes_in(notes: Collection[FlushNote], members: int) -> list[Flush]:
 def may_lack_writes(
     document: Document, rules: BucketRules, present: Collection[NodeId], defaults: Iterable[str]
 ) -> bool:
-    """Returns whether the members that are not `present` can have acknowledged a write to the bucket by themselves.
+    """Returns whether the `present` members may lack a write to the bucket, because only absent members have acknowledged it.
 
-    They can if they are a majority of some owners in a data centre, or as many nodes as the bucket's level needs. `defaults`
-    are the default levels of the nodes, which count where the bucket has none.
+    That is possible if the absent members are a majority of a slot's owners in a data centre, or as many nodes as the
+    bucket's level needs. `defaults` are the default levels of the nodes, which count where the bucket has no level.
     """
     members = {each.id for each in document.members} - {each.id for each in document.former}
     if not (absent := {*members.difference(present), *document.bootstrapping, *document.lost}):

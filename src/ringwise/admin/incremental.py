@@ -46,7 +46,7 @@ _FILE_KEY = re.compile(rf"{FOLDER}/[0-9a-f]{{32}}\.{BACKUP_NAME.pattern}")
 
 
 class FileList(msgspec.Struct, frozen=True):
-    """The files of one backup by the names of their snapshots, and for each digest the backup that uploads that file."""
+    """Lists the files of each snapshot in one backup. `uploaders` has, for each file's digest, the backup that uploads it."""
 
     snapshots: dict[str, list[SnapshotFile]]
     uploaders: dict[str, str]
@@ -234,6 +234,8 @@ def sweep(store: ObjectStore) -> None:
 
 
 def _orphans(store: ObjectStore, summaries: Sequence[str]) -> list[str]:
-    """Returns the summaries without a file list. It lists again, because a listing of several pages may miss a new one."""
+    """Returns those of the `summaries` whose backups have no file list. It lists the store again, because the caller's
+    listing may have missed a new file list.
+    """
     listed = listed_in(store.objects()).values() if summaries else ()
     return [key for key in summaries if key not in listed]

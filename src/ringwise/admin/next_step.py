@@ -34,7 +34,7 @@ class NextStep:
 
 
 def next_step(cluster: ClusterStatus) -> NextStep | None:
-    """Returns None if all is well, or if each warning names its own remedy."""
+    """Returns what the operator should do next, or None if all is well or each warning names its own remedy."""
     return (
         _stop_copies(cluster)
         or _restore_links(cluster)
@@ -113,7 +113,9 @@ def _bring_back(cluster: ClusterStatus) -> NextStep | None:
 
 
 def _begin_again(cluster: ClusterStatus, down: Members) -> NextStep:
-    """Advises on members that are down before the cluster has formed. It has no data, and accepts no command to give any up."""
+    """Returns the advice for members that are down before the cluster has formed: start them, or use empty directories. Such
+    a cluster has no data yet, and accepts no command that gives a member up.
+    """
     if cluster.dev_directory:
         return _start_or(
             cluster, down, "start 'ringwise dev' on an empty directory, since the cluster holds no data yet"
@@ -124,7 +126,9 @@ def _begin_again(cluster: ClusterStatus, down: Members) -> NextStep:
 
 
 def _removal_of_datacenter(cluster: ClusterStatus, down: Members) -> str:
-    """Returns the command that removes a data centre, if just its members are down and all keys have other copies, or ""."""
+    """Returns the command that removes a data centre, if exactly its members are down and all keys have copies elsewhere.
+    Otherwise it returns "".
+    """
     name = down[0].datacenter
     if not name or cluster.has_only_copy or down != [each for each in cluster.members if each.datacenter == name]:
         return ""
@@ -132,8 +136,8 @@ def _removal_of_datacenter(cluster: ClusterStatus, down: Members) -> str:
 
 
 def _take_turns(cluster: ClusterStatus, down: Members) -> NextStep:
-    """Advises which member that is down to start, replace or wait for next, if the rest of the cluster can refill them. It gives
-    up only one member or machine at a time, because the owners of a slot are filled one by one (T4).
+    """Returns the next step for the members that are `down`, when the rest of the cluster can refill them. It advises to
+    start, replace or wait for one member or machine at a time, because the owners of a slot are filled one by one (T4).
     """
     if places := [each for each in down if each.lost and each.in_its_place != EMPTY]:
         how = _by_dev(cluster, "start", places) or ", with --join"

@@ -114,7 +114,9 @@ class _Connection(Connection):
     _has_heard = False  # Later data may begin within a value, and so with any bytes.
 
     def ask(self, *requests: tuple[str | bytes, ...]) -> list[Any]:
-        """Returns the replies. Raises NodeError for the first error reply, even if the node has closed the connection since."""
+        """Sends the requests, and returns their replies. Raises NodeError for the first error reply, even if the node has
+        closed the connection since.
+        """
         try:
             return self.exchange(b"".join(map(_packed, requests)), len(requests), time.monotonic() + self.timeout_s)
         finally:
@@ -131,8 +133,8 @@ class _Connection(Connection):
 
 
 def _check_release(address: str, hello: object) -> None:
-    """Raises CallError unless the reply to HELLO is that of a node which runs beside this version (T6). An older node would
-    refuse only some of the requests, and answer others with fields or keys missing.
+    """Raises CallError unless the reply to HELLO comes from a Ringwise node of the previous release or a later one (T6). An
+    older node would refuse only some of the requests, and answer others with fields or keys missing.
     """
     if not isinstance(hello, dict):
         raise UnreachableError(f"{address} does not speak this protocol; is it a Ringwise node?")

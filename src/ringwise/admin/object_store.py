@@ -69,7 +69,7 @@ class ConnectionBroken(StoreError):
 
 
 class ReplyCut(ConnectionBroken, StoreBusy):
-    """The store has begun its reply, so its address is right."""
+    """The store's reply has broken off. Since the store has begun to answer, its address is right, and a retry may help."""
 
 
 class RequestTimedOut(ConnectionBroken):

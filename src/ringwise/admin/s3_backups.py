@@ -68,7 +68,9 @@ class S3Backups:
             return [each for each in pool.map(self._described, self.listed()) if each is not None]
 
     def chosen(self) -> SavedBackup:
-        """Returns the backup that the URL names, or else the newest finished one. One from the future counts as the oldest."""
+        """Returns the backup that the URL names, or else the newest finished one. A backup dated in the future counts as
+        oldest.
+        """
         finished = [each for each in self.listed() if each.state != State.UNFINISHED and self.only in ("", each.key)]
         if not finished:
             raise StoreError(f"{self.store.url} has no backup {self.only}".strip())
@@ -137,8 +139,9 @@ class S3Backups:
             self._warn(warning)
 
     def _described(self, saved: SavedBackup) -> SavedBackup | None:
-        """Completes an entry of `listed`, or returns None if the backup was removed since. An invalid end time leaves the later
-        time of the object in S3. If the backup cannot be read, the result's `fault` says why.
+        """Returns an entry of `listed` with the details that its objects give, or None if the backup was removed since. If
+        the recorded end time is invalid, the object's time in S3 stands in. If the backup cannot be read, the result's
+        `fault` says why.
         """
         try:
             if saved.state == State.UNFINISHED:

@@ -30,17 +30,20 @@ def is_archive(source: Path | str) -> bool:
 
 @contextmanager
 def unpacked(source: Path | str) -> Iterator[Path]:
-    """Yields the directory itself, or a temporary one with the files of the archive. Raises BackupUnusable and ClickException."""
+    """Gives the block a directory with the whole backup: `source` itself, or a temporary directory into which it is unpacked.
+    Raises BackupUnusable and ClickException.
+    """
     with opened(source, partial=True, whole=True) as (directory, _):
         yield directory
 
 
 @contextmanager
 def opened(source: Path | str, *, partial: bool, whole: bool) -> Iterator[tuple[Path, dict[Path, RemoteFile]]]:
-    """Yields the directory of `unpacked`, and the files that it lacks, by their paths.
+    """Gives the block a directory with the backup, and the files that are still to be fetched, by their paths in the
+    directory.
 
-    Unless it is to be `whole`, it lacks the files with rows, if the source can give them later. A stream cannot.
-    Without `partial`, a backup in S3 that lacks some members lacks these files, too, because the caller will refuse it.
+    Unless `whole` is set, the files with rows are left for later if the source allows that, which stdin does not. They are
+    also left if a backup in S3 lacks some members and `partial` is not set, because the caller will refuse that backup.
     """
     if isinstance(source, Path) and not is_archive(source):
         yield source, {}

@@ -100,7 +100,9 @@ def _host(host: str) -> x509.GeneralName:
 
 
 def _write(directory: Path, name: str, key: ec.EllipticCurvePrivateKey, certificate: x509.Certificate) -> None:
-    """Only its owner may read the key. Each file is replaced atomically, since a running node may read it at any time."""
+    """Writes a key, which only its owner may read, and its certificate to NAME-key.pem and NAME.pem. Each file is replaced
+    atomically, since a running node may read it at any time.
+    """
     secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     for file, content, mode in (
         (directory / f"{name}-key.pem", secret, 0o600),

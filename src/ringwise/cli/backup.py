@@ -176,14 +176,16 @@ def _is_at(node: NodeClient, member: Member, document: Document) -> bool:
 
 
 def _state_of(run: _Run, results: Results) -> State:
-    """Returns the state of a backup. Raises ClickException if a member has failed without --partial, or if all have."""
+    """Returns how complete a backup is. Raises ClickException if a member has failed without --partial, or if all have."""
     if run.failures and not (run.partial and results):
         raise click.ClickException(f"backup {run.name} is not complete. {failure_text(run.failures)}")
     return partial_state(run.document, {member.id for member in results}) if run.failures else State.COMPLETE
 
 
 def _tell_members(clients: dict[Member, NodeClient], state: State, age_s: float) -> None:
-    """Tells the members of a good backup that began `age_s` ago, so that they can report its age. A failure only warns."""
+    """Tells the members that a backup has succeeded, which began `age_s` ago, so that they can report its age. If a member
+    cannot be told, it only prints a warning.
+    """
     failures: dict[Member, str] = {}
     kind = "COMPLETE" if state == State.COMPLETE else "PARTIAL"
     ask_all(clients, failures, "RW.BACKUP", "SAVED", kind, str(int(1000 * age_s)))

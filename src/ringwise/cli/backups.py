@@ -49,7 +49,9 @@ def backups(source: Path | str, as_json: bool) -> None:
 
 
 def catalog_at(source: Path | str) -> list[SavedBackup]:
-    """Raises ClickException if `source` names a single backup or cannot be read, and StoreError if S3 fails."""
+    """Returns the backups in a directory or at an s3:// URL. Raises ClickException if `source` names a single backup or
+    cannot be read, and StoreError if S3 fails.
+    """
     if isinstance(source, str):
         if not (stored := S3Backups(source, warn)).only:
             return stored.catalog()

@@ -92,7 +92,9 @@ def _opened(saved: SavedBackup, stored: S3Backups | None, *, only_manifests: boo
 
 
 def _may_have_records(backup: Backup, bucket: str) -> bool:
-    """Judges by the manifests alone. Those of 0.5.0 and earlier have no table of contents, so any bucket may have records."""
+    """Returns whether a backup may have records of the bucket, by its manifests alone. Manifests of 0.5.0 and earlier have no
+    table of contents, so any of their buckets may have records.
+    """
     if (rules := find(backup.document, bucket)) is None:
         return False
     prefix = Bucket(rules).prefix

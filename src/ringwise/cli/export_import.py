@@ -265,7 +265,9 @@ def import_(
 def _import_libraries(
     codes: list[tuple[bytes, bytes]] | None, node: NodeClient, journal: Journal, replace: bool, compare_only: bool
 ) -> Importer:
-    """Imports and compares the pairs of name and code. It does nothing if the source does not tell them (None)."""
+    """Imports and compares the libraries of functions, and returns the finished importer. `codes` has the name and code of
+    each library. If it is None, because the source does not list its libraries, nothing is done.
+    """
     source = libraries.LibrarySource(codes or ())
     target = libraries.ClusterLibraries(node)
     importer = Importer(source, journal, libraries.LIMITS, lambda *_: None, replace=replace, listed_max=None)
@@ -313,7 +315,9 @@ def _clock_warnings(name: str, clock_ms: Callable[[], int]) -> list[str]:
 
 
 def _run(importer: Importer, cluster: Cluster, buckets: dict[str, Rules], compare_only: bool) -> list[str]:
-    """Copies, unless `compare_only`, and compares. Returns a warning for each bucket whose rules differ from the file's."""
+    """Copies the buckets into the cluster, unless `compare_only`, and then compares them with the source. Returns a warning
+    for each bucket whose rules differ from the file's.
+    """
     warnings = []
     if not compare_only:
         for bucket, rules in buckets.items():

@@ -44,8 +44,8 @@ def follow_until_stopped(follower: Follower, warnings: list[str]) -> None:
 
 
 def _show_status(follower: Follower, has_ended: threading.Event) -> None:
-    """Runs in a thread of its own, so that the line stays true while a server is silent. A log gets a line for each new phase,
-    and otherwise every LINE_EVERY_S.
+    """Keeps the status line up to date until `has_ended` is set. It runs in its own thread, so a silent server cannot stall
+    it. If stderr is no terminal, it prints a line for each new phase, and otherwise every LINE_EVERY_S.
     """
     shown_phase = ""
     shown_s = 0.0

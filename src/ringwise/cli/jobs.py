@@ -74,7 +74,9 @@ def document_at(node: NodeClient) -> Document:
 
 
 def clients_of(document: Document, node: NodeClient) -> dict[Member, NodeClient]:
-    """Returns a client for each member, in the order of their names. It prefers the cluster port, which no others share."""
+    """Returns a client for each member, sorted by name. Each uses the member's cluster port if it has one, because several
+    processes may share the client port.
+    """
     former = {each.id for each in document.former}
     members = sorted((each for each in document.members if each.id not in former), key=lambda each: each.name)
     return {each: NodeClient(each.public_host, each.cluster_port or each.port, node.credentials) for each in members}
@@ -93,13 +95,13 @@ def patiently[T](request: Callable[[], T]) -> T:
 
 
 def ask_all(clients: dict[Member, NodeClient], failures: dict[Member, str], *command: str) -> dict[Member, Any]:
-    """Sends the same command to each member as `ask_each` does."""
+    """Sends one command to all members at once, and returns their replies. `failures` works as in `ask_each`."""
     return ask_each(clients, failures, lambda member: clients[member].json(*command, timeout_s=TIMEOUT_S))
 
 
 def ask_each(members: Iterable[Member], failures: dict[Member, str], ask: Callable[[Member], Any]) -> dict[Member, Any]:
-    """Patiently asks the members that are not in `failures`, all at once, and returns their replies. A member that fails now is
-    added to `failures` with the reason.
+    """Calls `ask` for all members that are not in `failures`, at once, and returns their replies. It retries after TRYAGAIN.
+    A member that fails now is added to `failures` with the reason.
     """
     with ThreadPoolExecutor(THREADS) as pool:
         requests = {each: pool.submit(patiently, partial(ask, each)) for each in members if each not in failures}
@@ -115,7 +117,7 @@ def ask_each(members: Iterable[Member], failures: dict[Member, str], ask: Callab
 def run_jobs(
     clients: dict[Member, NodeClient], failures: dict[Member, str], task: str, *command: str
 ) -> dict[Member, dict[str, Any]]:
-    """Starts a job on each member as `ask_all` does, and returns their results. `task` names it in the progress line."""
+    """Starts a job on each member with `command`, and waits for their results. `task` names the job in the progress line."""
     return await_jobs(clients, failures, task, ask_all(clients, failures, *command))
 
 

@@ -148,7 +148,9 @@ def _call(node: NodeClient, bucket: str, level: str, *command: str | bytes) -> d
 
 
 def _typed_options(**options: object) -> list[str]:
-    """Returns those of the options that the user has typed, as "--name value". Variables apply to a next command anyway."""
+    """Returns, as "--name value", those of the options that were given on the command line, for a suggested next command.
+    Options from environment variables are left out, because that command gets them anyway.
+    """
     source = click.get_current_context().get_parameter_source
     typed = [name for name in options if source(name) is click.core.ParameterSource.COMMANDLINE]
     return [f"--{name} {shlex.quote(str(options[name]))}" for name in typed]

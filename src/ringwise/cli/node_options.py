@@ -17,7 +17,9 @@ from ringwise.runtime.settings import CLIENT_PORT, HASH_PREFIX, StartError, pass
 def credentials(
     password_file: Path | None, tls_ca: Path | None, password: str | None = None, user: str = ""
 ) -> Credentials:
-    """Without `password`, it takes the first line of the file that is no hash. Raises StartError if a file is unusable."""
+    """Returns the credentials with which to ask a node. Without `password`, it uses the first line of the password file that
+    is no hash. Raises StartError if a file is unusable.
+    """
     if password is None and password_file is not None:
         lines = [line for line in password_lines(password_file) if not line.startswith(HASH_PREFIX)]
         if not lines:

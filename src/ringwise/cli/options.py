@@ -23,7 +23,7 @@ in_bucket = click.option(
 
 
 class PortOption(click.Option):
-    """Ignores a variable such as RINGWISE_PORT=tcp://10.96.0.7:7379, which Kubernetes sets for a service of that name."""
+    """A port option that ignores a URL in its variable. Kubernetes sets RINGWISE_PORT=tcp://… for a service named ringwise."""
 
     def resolve_envvar_value(self, ctx: click.Context) -> str | None:
         value = super().resolve_envvar_value(ctx)

@@ -2,6 +2,8 @@
 
 read the manifests and the hints ─▶ BEGIN ─▶ send the tasks that have no notes (restore_tasks.py)
 all tasks have notes, whichever command has sent them ─▶ VERIFY the Merkle roots ─▶ END
+
+A *task* is the part of a restore that covers some slots. A member stores a *note* of each task that it has finished.
 """
 
 from __future__ import annotations
@@ -60,7 +62,7 @@ AGAIN = "The cluster serves no keys until you run this command again"
 
 
 class Share(NamedTuple):
-    """Says which of several machines this is. They are numbered from 1."""
+    """This machine's part of a restore that several machines share: it is machine `number` of `machines`, counted from 1."""
 
     number: int = 1
     machines: int = 1
@@ -205,10 +207,11 @@ def _begin(backup: Backup, node: NodeClient) -> tuple[NewCluster, dict[Member, N
 
 
 def _verify(cluster: NewCluster, clients: dict[Member, NodeClient], tasks: list[Task]) -> int | None:
-    """Checks that each member's Merkle root is the XOR of those of its tasks, and returns the number of restored records.
+    """Verifies the restored data of all members, and returns the number of restored records.
 
-    Returns None if some tasks are not finished, as when other machines share the restore. A member with a wrong root is made to
-    forget its tasks, so that the next run sends them again. Raises ClickException and CallError.
+    A member's Merkle root must be the XOR of the roots in its notes. If it is not, the notes are deleted, so that the next
+    run sends the tasks again. Returns None if some tasks are not finished, as when other machines share the restore. Raises
+    ClickException and CallError.
     """
     notes = cluster.notes()
     if any(cluster.lacking(task, notes) for task in tasks):
@@ -236,7 +239,9 @@ def _has_ended(node: NodeClient) -> bool:
 
 
 def _donor_of(source: Path | str, directory: Path, remote: Mapping[Path, RemoteFile], partial: bool) -> BackupDonor:
-    """Chooses the backup in the `directory` of `source`, and checks that its snapshots are whole. Raises ClickException."""
+    """Chooses the backup in `directory`, checks its snapshots, and returns the donor that reads its rows. `directory` is the
+    local form of `source`. Raises ClickException.
+    """
     try:
         snapshots = snapshots_in(directory)
         backup = Backup([Snapshot(path) for path in snapshots])

@@ -77,7 +77,9 @@ def write_bucket(backup: Backup, saved: BucketRules, target: str, mode: Mode, no
 
 
 def _copy_bucket(backup: Backup, saved: BucketRules, target: str, replace: bool, node: NodeClient) -> Result:
-    """Writes and compares the keys. Lists keep their sort keys, so that a later --merge does not add their elements again."""
+    """Imports the keys of a saved bucket into the bucket `target`, and compares the two. Lists keep their sort keys, so that
+    a later --merge does not add their elements again.
+    """
     try:
         with closing(_SavedBucket()) as lines, closing(Journal()) as journal:
             with progress("reading") as show:
@@ -157,7 +159,9 @@ def has_keys(backup: Backup, label: str) -> bool:
 
 
 class _SavedBucket(json_lines.FileSource):
-    """Has the lines that an export of a saved bucket would have, and beside them what no export has."""
+    """A bucket of a backup as the source of an import. It has the lines that an export of the bucket would have, and also the
+    sessions of RW.INCR and the sort keys of lists, which an export lacks.
+    """
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,5 +1,6 @@
 """Sends the tasks of a restore to the new owners, on all cores of this machine (S8, core/transfer/restore.py).
 
+A *task* is the part of a restore that covers some slots.
 Each *worker* is a thread, which takes one task after another. It has a process read the task, sends each batch to its owners, and
 then has each owner commit the task. Only this process has connections, because the settings of TLS cannot be sent to another one.
 """
@@ -83,7 +84,7 @@ class NewCluster:
 
 
 class _Stream:
-    """Has the batches of one task for one member. The member stores one batch while the next one is read."""
+    """Sends the batches of one task to one member. The member stores one batch while the next one is read."""
 
     def __init__(self, cluster: NewCluster, member: NodeId, pool: ThreadPoolExecutor) -> None:
         self._cluster = cluster

@@ -41,7 +41,9 @@ class Result(NamedTuple):
 
     @staticmethod
     def of(bucket: str, tally: Tally, mode: Mode, node: NodeClient) -> Result:
-        """Returns the result with this tally. It asks the node for the size of the bucket, and so raises CallError."""
+        """Builds a bucket's result from the `tally` of its restored keys. It asks the node for DBSIZE, and may raise
+        CallError.
+        """
         different = [(bucket, key, _REASONS[verdict]) for key, verdict in tally.different_keys[:LISTED_MAX]]
         left_out = [(bucket, key, reason) for key, reason in tally.left_out_keys]
         size = node.json("DBSIZE", bucket=bucket, timeout_s=TIMEOUT_S)
@@ -72,7 +74,7 @@ class Result(NamedTuple):
         print_findings("left out", self.left_out, "")
 
     def remarks(self) -> str:
-        """Returns what follows the number of restored keys in the last line. It is empty, or begins with a semicolon."""
+        """Returns the remarks that end the report's last line, such as "; 3 of them merged", or "" if there are none."""
         remarks = (
             (self.merged, f"{self.merged or 0:,} of them merged"),
             (self.newer, f"{counted(self.newer, 'newer string')} stayed"),
@@ -96,8 +98,9 @@ def mode_of(replace: bool, merge: bool) -> Mode:
 
 @contextmanager
 def target_bucket(node: NodeClient, origin: str, saved: BucketRules, target: str) -> Iterator[Cluster]:
-    """Creates the bucket `target` with the saved rules, unless it exists. It gets its quota only after the block, because the
-    saved keys may be beyond it. `origin` names the backup or flush in the audit log. Raises CallError and TransferError.
+    """Creates the bucket `target` with the saved rules, unless it exists, and gives the block the cluster to write to. A new
+    bucket gets its quota only after the block, because the saved keys may exceed it. `origin` names the backup or flush in
+    the audit log. Raises CallError and TransferError.
     """
     cluster = Cluster(node, "strong", warn)
     rules = rules_in(described(saved))

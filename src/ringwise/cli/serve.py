@@ -44,8 +44,8 @@ CLIENT_VARIABLES = "RINGWISE_HOST", "RINGWISE_PORT", "RINGWISE_PASSWORD_FILE", "
 
 @contextmanager
 def _without_public_authorities() -> Iterator[None]:
-    """When aiohttp is imported, it loads all of the system's certificate authorities for its client, which a node does not use.
-    That would take a fifth of a node's start.
+    """Hides the system's certificate authorities during the block. Importing aiohttp would load them all for its client,
+    which a node does not use, and that would take a fifth of a node's start.
     """
     before = os.environ.get("SSL_CERT_FILE")
     os.environ["SSL_CERT_FILE"] = os.devnull

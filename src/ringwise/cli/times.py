@@ -23,7 +23,7 @@ _MOMENT = re.compile(rf"(?:({_DAY})[T ])?(\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?) ?([a
 
 
 def past_time(_context: click.Context, _option: click.Parameter, text: str | None) -> datetime | None:
-    """The callback for a click option that takes a time in the past."""
+    """Parses the value of an option as a time in the past. It is a callback for click, and raises click.BadParameter."""
     try:
         return None if text is None else parse_time(text, datetime.now(UTC))
     except ValueError as error:

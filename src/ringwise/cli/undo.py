@@ -109,7 +109,9 @@ def undo(
 
 
 def _of_bucket(flushes: list[Flush], label: str | None) -> list[Flush]:
-    """Returns the flushes that have ended the bucket with this label, each with only that bucket. None stands for all buckets."""
+    """Returns the flushes that have emptied or dropped the bucket with this label, each reduced to that bucket. If `label` is
+    None, it returns all flushes.
+    """
     named = (each._replace(buckets=[one for one in each.buckets if label in (None, one.label)]) for each in flushes)
     return [each for each in named if each.buckets]
 

@@ -117,8 +117,8 @@ def _check_room(flush: Flush, staged: Collection[dict[str, Any]], directory: Pat
 
 
 def _with_topology(path: Path, document: Document) -> Snapshot:
-    """Gives a downloaded snapshot the newest topology from before the flush. A member that was away has an older one, and the
-    reader then takes its rows as those of an earlier owner.
+    """Writes `document`, the newest topology from before the flush, into the manifest of a downloaded snapshot, and returns
+    the snapshot. A member that was away has saved an older topology, so its rows may now count as those of an earlier owner.
     """
     write_manifest(path, msgspec.structs.replace(Snapshot(path).manifest, document=document.encode()))
     return Snapshot(path)

@@ -131,8 +131,8 @@ class _BucketUndo:
         return {working[each]: Order(*head, slots, at_once, prefix, self._undo.mode) for each, slots in shares.items()}
 
     def _follow(self, orders: Mapping[Member, Order], show: Callable[[float], None]) -> dict[Member, Progress]:
-        """Gives the orders, and returns the last progress of each when it has ended or its member has failed. It returns early if
-        a member reports an error, unless --partial lets the others make up for that.
+        """Sends the members their orders, waits until each has finished or failed, and returns the last progress of each. It
+        returns early if a member reports an error, unless --partial lets the others make up for that.
         """
         members = self._members
         ids = self._ask(orders, lambda member: ("RESTORE", msgspec.msgpack.encode(orders[member])))
@@ -149,7 +149,10 @@ class _BucketUndo:
         return reports
 
     def _judge(self, reports: Mapping[Member, Progress], keepers: Collection[Member]) -> None:
-        """Notes which of the orders' `keepers` have failed. Raises ClickException if the undo cannot go on."""
+        """Checks the members' `reports`, and raises ClickException if the undo cannot go on. That is so if an order has
+        failed by itself or, without --partial, if slots are left and one of the `keepers`, the members with a snapshot, has
+        failed.
+        """
         members = self._members
         if errors := {member: each.error for member, each in reports.items() if each.error and not each.failed_keeper}:
             raise click.ClickException(f"{failure_text(errors)}. {UNFINISHED}: run the command again")

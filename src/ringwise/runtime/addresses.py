@@ -66,8 +66,8 @@ async def wait_for_own_host(settings: Settings, stop: asyncio.Event) -> str | No
 
 
 async def _search_own_host(settings: Settings, resolver: Resolver) -> str:
-    """Retries `own_host` for as long as there is no route to a seed. A member ignores its seeds after MEMBER_WAIT_S, because they
-    may be gone for good, and only a running node can recover the cluster (T8).
+    """Calls `own_host` until it finds this node's host, and returns the host. That needs a route to a seed. A member ignores
+    its seeds after MEMBER_WAIT_S, because they may be gone for good, and only a running node can recover the cluster (T8).
     """
     loop = asyncio.get_running_loop()
     is_told = False

@@ -109,8 +109,11 @@ class Admission:
         self._node.conditions.clear("refill_lacks_room")
 
     async def _scout(self) -> list[Dialer]:
-        """If this member has a new address, dials all stored addresses, and returns the dialers when each has an outcome.
-        Otherwise the copies of a whole cluster would find each other through their seeds, and never hear of their originals (T9).
+        """If this member has moved to a new address, asks who runs at the other members' stored addresses. Returns the
+        dialers when each has an answer or has failed, and [] if there is nothing to ask.
+
+        Without this, the copies of a whole cluster would find each other through their seeds, and never hear of their
+        originals (T9).
         """
         node = self._node
         members = self._node.topology.members
@@ -128,8 +131,8 @@ class Admission:
         return scouts
 
     async def _wait_for_introduction(self, scouts: list[Dialer]) -> None:
-        """Waits while the `scouts` find running members to which the seeds of this moved node do not lead. Its directory may then
-        be a copy, so the commands of clients fail meanwhile (T9).
+        """Makes a moved node wait while members run at the stored addresses, but its seeds do not lead to them. `scouts` are
+        the dialers to these addresses. The node's directory may be a copy, so the commands of clients fail meanwhile (T9).
         """
         node = self._node
         introduction = self._peers.introduction
@@ -173,8 +176,8 @@ class Admission:
     async def check_versions(self) -> None:
         """Waits until the topology document has at least the format of the previous release.
 
-        Raises StartError if a member still runs an even older release. That member would at first take each refused link for
-        a good one, and its clients would get errors (T6).
+        Raises StartError if a member still runs an even older release. That member would not notice at once that this node
+        refuses its links, so its clients would get errors (T6).
         """
         topology = self._node.topology
         while not self._stop.is_set() and topology.document is not None and topology.format < FORMAT_BEFORE:

@@ -21,7 +21,9 @@ class _Times(NamedTuple):
 
 
 class BusyTime:
-    """Create and use this on the event loop's thread. It keeps its file open, so it works when no descriptor is free."""
+    """A stopwatch for the busy time of the process. Create and use it on the event loop's thread. It keeps the kernel's file
+    of statistics open, so it works even when no file descriptor is free.
+    """
 
     def __init__(self) -> None:
         self._file = os.open(_STATISTICS, os.O_RDONLY) if _STATISTICS.exists() else None

@@ -22,10 +22,11 @@ class CopiedDirectory(StartError):
 
 
 def check_move(whole: Path, addresses: Mapping[Path, tuple[str, int]]) -> None:
-    """Checks a start without seeds, and changes no file. Raises StartError if a member would start at a new address, unless
-    `whole` has all members of its cluster. The other members could not tell a copy from the original.
+    """Raises StartError if a member would start at a new address, because the other members could not tell a copy from the
+    original. Call it for a start without seeds. It changes no file.
 
-    `addresses` has the directory of each node in `whole`, with the peer address that the node would get.
+    `addresses` maps each node's directory within the data directory `whole` to the peer address that the node would get. The
+    move is allowed if `whole` contains all members of the cluster.
     """
     summaries = {directory: summary_of(directory) for directory in addresses}
     names = {summary.name for summary in summaries.values()}

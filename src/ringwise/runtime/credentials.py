@@ -44,7 +44,9 @@ class Credentials:
 
     @property
     def authenticator(self) -> Callable[[bool], Authenticator] | None:
-        """Returns the factory of a link's authenticator, or None without credentials. Its argument says if this node dials."""
+        """Returns a function that makes the authenticator for a new link, or None if the node has no credentials. The
+        function's argument says whether this node has dialled.
+        """
         if self._certificates is not None:
             return self._certificates.authenticator
         return (lambda dials: PasswordAuthenticator(self._peer_keys, dials=dials)) if self._peer_keys else None
@@ -53,7 +55,7 @@ class Credentials:
         return PeerTrust(node, self._peer_keys, has_tls=self._certificates is not None, admits_all=self.admits_all)
 
     def watch(self, peers: Peers, conditions: Conditions) -> None:
-        """Reloads changed certificates and checks their expiry, now and then every minute. Does nothing without TLS."""
+        """Reloads changed certificates and checks their expiry, at once and again every minute. Does nothing without TLS."""
         if self._certificates is not None:
             self._refresh_certificates(peers, conditions)
             asyncio.get_running_loop().call_later(CERTIFICATE_CHECK_S, self.watch, peers, conditions)

@@ -71,9 +71,9 @@ def check_engine_files(directory: Path) -> None:
 class DiskWatch:
     """Warns of a slow disk, and keeps a file of reserved space, which it deletes when the disk is full.
 
-    Deleting data needs some room: FLUSHALL saves the topology, and writes range tombstones. A commit log that has failed does
-    not use the freed space, because it waits for much more room. A purge that has failed gets half of the reserve, because
-    the log may still use that up.
+    Even deleting data needs room: FLUSHALL saves the topology, and writes range tombstones. A failed commit log does not take
+    the freed space, because it waits for much more room. If only a purge of deleted rows has failed, just half of the file is
+    freed, because the log still runs, and may use up that half.
     """
 
     def __init__(self, disk: OsDisk, worker: Worker, conditions: Conditions) -> None:
@@ -85,7 +85,7 @@ class DiskWatch:
         self._timer: asyncio.TimerHandle | None = None
 
     def check(self) -> None:
-        """Updates the warning and the reserve file, now and then every second until `stop`."""
+        """Updates the warning of a slow disk and the reserve file, at once and again every second until `stop`."""
         self._timer = asyncio.get_running_loop().call_later(CHECK_S, self.check)
         if self._disk.syncs.was_slow_since(time.monotonic() - SLOW_SHOWN_S):
             self._conditions.set(

@@ -58,7 +58,7 @@ class _Measurement(NamedTuple):
 
 
 class ReserveWatch:
-    """Repeats the measurement. It needs a worker of its own, so that no compaction delays it."""
+    """Measures the free space and the reserve again and again. It needs its own worker, so that no compaction delays it."""
 
     def __init__(
         self,
@@ -83,7 +83,9 @@ class ReserveWatch:
         self._is_stopped = False
 
     def start(self) -> None:
-        """Call this in a turn. It measures once before it returns, so a node that restarts on a full disk refuses data."""
+        """Starts the measurements; call it in a turn. The first measurement is done before it returns, so a node that
+        restarts on a full disk refuses data from the beginning.
+        """
         self._measured(self._job()())
 
     async def close(self) -> None:

@@ -28,7 +28,7 @@ class FileLimits(NamedTuple):
 
 
 def divide_files(limit: int) -> FileLimits:
-    """Divides the process's limit of open files. Raises StartError if it is too low."""
+    """Divides the limit of open files among Redis clients, HTTP and the engine. Raises StartError if it is too low."""
     engine = min(ENGINE_MAX, max(ENGINE_MIN, limit // 8))
     http = min(HTTP_MAX, max(HTTP_MIN, limit // 16))
     clients = min(CLIENTS_MAX, limit - OWN_FILES - engine - http)

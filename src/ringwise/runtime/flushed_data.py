@@ -2,6 +2,9 @@
 
     a flush ─▶ a note; the store holds the rows ─▶ a snapshot has them ─▶ the store purges them ─▶ … ─▶ the snapshot is erased
 
+A *flush* here is a FLUSHDB, a FLUSHALL or a drop, and its *note* is the file that describes it. The store *holds* the rows by
+not purging them yet.
+
 A snapshot consists of hard links if the held rows are most of the node's data. Otherwise it is a copy of
 just these rows, because links would keep the replaced files of other buckets on the disk.
 
@@ -108,14 +111,16 @@ class FlushedData:
         store.held.update(*(note.prefixes for note in self._held()))
 
     def resume(self, epoch: int) -> None:
-        """Drops the notes that are later than `epoch`, that of the stored topology. The node hears of these flushes again."""
+        """Drops, at a start, the notes of unsaved flushes that are newer than the stored topology, whose epoch is `epoch`.
+        The node will hear of these flushes again.
+        """
         for note in self._held():
             if note.epoch > epoch:
                 self._store.held -= note.prefixes
                 self._forget([note.epoch])
 
     async def close(self) -> None:
-        """Closes the open snapshot, and gives up the one that is being made. The next start makes that again."""
+        """Closes the open snapshot, and cancels any snapshot that is being written. The next start writes it again."""
         self._is_closed = True
         if self._saving is not None:
             self._saving.cancel()
@@ -169,10 +174,10 @@ class FlushedData:
         self._save_if_due()
 
     def measured(self, space: Space, *, is_outdated: bool = False) -> None:
-        """Takes a measurement of the disk, erases the flushes that are too old, and saves held rows if that is due.
+        """Acts on a new measurement of the disk: erases the flushes that are too old, and saves held rows if that is due.
 
-        If the disk is nearly low on space (S12), it also erases the oldest snapshot that is not pinned. It does not if the
-        measurement `is_outdated`, which means that it began before the last erasure had ended.
+        If the disk is nearly low on space (S12), it also erases the oldest snapshot that is not pinned. It skips that if the
+        measurement `is_outdated`, which means that the measurement began before the last erasure had ended.
         """
         self._space = space
         now_ms = _wall_ms()
@@ -195,7 +200,7 @@ class FlushedData:
             self._worker.submit(partial(_sync_existing, [*paths, self._directory]), _log_failure)
 
     def hurry(self) -> None:
-        """Saves and purges the rows that are held now without a pause, so that a backup does not get them."""
+        """Has the held rows saved and purged from the store without the usual pause, so that a backup does not include them."""
         self._urgent = frozenset(self._store.held)
         self._save_if_due()
 
@@ -218,10 +223,10 @@ class FlushedData:
     # -- an undo
 
     async def pin(self, flush: int) -> None:
-        """Keeps a saved flush until `unpin`, or for `--undo-minutes` after the last `renew_pin` or start of the node.
+        """Protects a saved flush from being erased while an undo reads it. Raises Refused and OSError.
 
-        The restored keys take room on the disk, and must not make the node erase the only copy of the other keys. Raises
-        Refused and OSError.
+        Otherwise the restored keys could fill the disk, and make the node erase the only copy of the remaining keys. The pin
+        lasts until `unpin`, or for `--undo-minutes` after the last `renew_pin` or start of the node.
         """
         epoch = self._epoch_of(flush)
         if epoch not in self._saved:
@@ -242,7 +247,7 @@ class FlushedData:
             self._unlink(self._saved[epoch] / self.notes[epoch].pin_name)
 
     def is_short_of_room(self, flush: int) -> bool:
-        """Returns whether only its pin keeps this node from erasing a flush to make room."""
+        """Returns whether the disk is nearly low on space, this flush is pinned, and there is no other flush to erase."""
         return self._lacks_room and self._epoch_of(flush) in self._pinned and not self.takes_space
 
     def open(self, flush: int, engine: Engine, contents: bytes) -> OpenSnapshot:
@@ -266,7 +271,7 @@ class FlushedData:
         await self._run(lambda: None)
 
     def _epoch_of(self, flush: int) -> int:
-        """Returns the epoch of the note that has a flush, or 0 if there is none."""
+        """Returns the epoch of the note that covers the flush with this number, or 0 if no note covers it."""
         return next((note.epoch for note in self.notes.values() if note.before < flush <= note.epoch), 0)
 
     def _kept_until_ms(self, note: FlushNote) -> int:
@@ -278,7 +283,7 @@ class FlushedData:
         return [place for _, place in sorted(self._saved.items()) if place not in pinned]
 
     def topology_of(self, epoch: int) -> bytes:
-        """Returns the document from before the flush of a note. Raises Refused."""
+        """Returns the topology document from before the flush whose note has this epoch. Raises Refused if the note is gone."""
         if epoch not in self.notes:
             raise Refused(NO_LONGER_KEPT)
         return self.notes[epoch].document
@@ -299,7 +304,7 @@ class FlushedData:
         return count
 
     def _warn_of_next_flush(self) -> None:
-        """Gives `status` a note while the flush of some bucket would leave too little room to keep it."""
+        """Shows a note in `ringwise status` while the disk has too little room to keep a future flush of some bucket."""
         if self._keep_ms and not self._has_room_for_any_flush():
             self._store.conditions.set_note("undo_lacks_room", LACKS_ROOM_NOTE)
         else:
@@ -330,7 +335,7 @@ class FlushedData:
         return [note for note in self.notes.values() if note.epoch not in self._saved]
 
     def _forget(self, epochs: Iterable[int]) -> None:
-        """Removes notes, and the snapshots that are left without one. Held rows stay until their next release."""
+        """Deletes the notes with these epochs, and each snapshot that then has no note. It does not release held rows."""
         for epoch in epochs:
             place = self._saved.pop(epoch, self._directory)
             note = self.notes.pop(epoch)

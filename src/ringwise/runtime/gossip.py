@@ -48,8 +48,8 @@ class GossipSocket:
         cipher: DatagramCipher | None = None,
         port_offset: Callable[[bytes], int] = lambda _: 0,
     ) -> None:
-        """`partition` returns the direction that `ringwise dev partition` cuts off: one of `peers.DIRECTIONS`, or "".
-        `port_offset` returns what to add to a member's peer port.
+        """Prepares the socket, without binding it. Two functions serve `ringwise dev`: `partition` returns the direction that
+        is cut off (one of `peers.DIRECTIONS`, or ""), and `port_offset` returns what to add to a member's peer port.
         """
         self._port_offset = port_offset
         self.failed = 0  # datagrams that made the handler fail

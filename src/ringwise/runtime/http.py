@@ -133,7 +133,9 @@ class _Connection(web.RequestHandler):
         return self.transport is None or self.transport.is_closing()
 
     def _client_end(self) -> int:
-        """Returns OPEN or SHUT, even if aiohttp has not yet read the close. No reply goes before a write, so none can bounce."""
+        """Returns SHUT if the client has closed the connection, even if aiohttp has not noticed that yet, and otherwise OPEN.
+        A reset also counts as SHUT.
+        """
         if self.transport is None or self.transport.is_closing():
             return SHUT
         return SHUT if client_end(self.transport.get_extra_info("socket").fileno()) != OPEN else OPEN
@@ -284,7 +286,9 @@ class HttpServer:
             self._failed_handshakes.log(reason=error)
 
     def _read_buffer_of(self, connection: _Connection) -> memoryview:
-        """Returns the memory for a connection's next read. The arriving bodies share what one turn may read (B3)."""
+        """Returns the buffer for a connection's next read. Its size limits the read: the connections that are receiving a
+        body divide among them the bytes that one turn may read (B3).
+        """
         share = TURN_READ_BYTES_MAX // len(self._arriving_bodies) if connection in self._arriving_bodies else 0
         return self._read_buffer[: max(READ_BYTES_MIN, share)]
 

@@ -1,6 +1,7 @@
 """The long jobs that an operator asks a node for: a backup, the verification of a restore (S8), an undo (S13), and a compaction.
 
 A node runs one job at a time. A job has a thread of its own, and works in short steps, so that the node can stop at any time.
+A backup begins with a *hold*: the node deletes no record until it has taken its snapshot.
 """
 
 from __future__ import annotations
@@ -166,7 +167,10 @@ class NodeJobs:
         self._worker.submit(write, lambda error: done(None if error is None else Failure(str(error))))
 
     def verify(self, document: Document) -> Job:
-        """Starts the verification. Commands that share a restore get the same job, unless rows have come in between."""
+        """Starts the job that verifies this node's restored records, and returns it. During a restore, it returns the
+        previous verification instead, if that has not failed and nothing was written since. So several machines can share the
+        job.
+        """
         job = self.last
         is_current = job is not None and not job.error and self._verified == (job, self._store.log_offset)
         if job is None or not (document.restoring and is_current):
@@ -217,7 +221,7 @@ class NodeJobs:
         self._tell_cut()
 
     def _tell_cut(self) -> None:
-        """Tells the waiting commands that this node's snapshot gets no more writes, or is going to fail."""
+        """Calls the callbacks of `await_cut`, which wait until this node's snapshot gets no more writes, or is sure to fail."""
         while self._when_cut:
             self._enter_turn()
             self._when_cut.pop()()
@@ -229,7 +233,9 @@ class NodeJobs:
         return self._hold[1:]
 
     def _pause_timer(self, backup: str) -> asyncio.TimerHandle:
-        """Returns the timer that ends the pause of the steps for a backup. Raises Refused if that pause has ended."""
+        """Returns the timer that will resume the steps that `pause_steps` has paused for this backup. Raises Refused if they
+        have resumed already.
+        """
         if self._pause is None or self._pause[0] != backup:
             raise Refused(f"this node has restarted, or the snapshots have not all begun in {PAUSE_S:.0f} s: try again")
         return self._pause[1]
@@ -344,8 +350,9 @@ class NodeJobs:
         return snapshot, await self._take_snapshot(backup, document, snapshot, None)
 
     async def _take_snapshot(self, backup: str, document: Document, snapshot: Path, previous: Path | None) -> Document:
-        """Takes a snapshot of the engines, and returns a topology document that knows of every flushed bucket whose rows it may
-        lack. Raises Refused if the steps are not paused, or if the layout has changed meanwhile.
+        """Takes a backup's snapshot of the engines, and returns the topology document of that moment, which knows of all
+        flushed buckets. Raises Refused if `pause_steps` is not in force, or if the members or owners have changed since
+        `document`.
         """
         self._pause_timer(backup)
         self._store.when_cut.append(partial(asyncio.get_running_loop().call_soon, self._tell_cut))
@@ -370,13 +377,13 @@ class NodeJobs:
         return verification.records
 
     def _keep_staged(self, backup: str, files: dict[str, Path]) -> None:
-        """Lets `read` serve these files of a backup for a further OUTGOING_S."""
+        """Keeps these files of a backup's snapshot available for download through `read`, for OUTGOING_S from now."""
         if self._staged is not None:
             self._staged[2].cancel()
         self._staged = backup, files, asyncio.get_running_loop().call_later(OUTGOING_S, self._drop_staged)
 
     def _drop_staged(self) -> None:
-        """Has the worker remove the outgoing snapshot before any later work. If that fails, so does the next backup."""
+        """Has the worker delete the snapshot that was kept for download. If the deletion fails, the next backup fails, too."""
         if self._staged is not None:
             self._staged[2].cancel()
         self._staged = None

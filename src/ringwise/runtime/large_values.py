@@ -18,8 +18,8 @@ _MADV_POPULATE_WRITE = 23
 
 
 class Pace:
-    """After a large write, makes the next wait for as long as the first has kept the node congested, up to REST_MS_MAX. Meanwhile
-    the owners flush the value, and a small request does not have to wait for a large copy on each of them.
+    """Puts a pause between large writes. The pause is as long as the last write has kept the node congested, up to
+    REST_MS_MAX. Meanwhile the owners flush the value, and small requests do not have to wait behind large copies.
     """
 
     def __init__(self) -> None:
@@ -31,7 +31,9 @@ class Pace:
             self._began_ms = now_ms
 
     def holds_back(self, is_congested: bool, now_ms: float) -> bool:
-        """Returns whether clients that send much must wait. A rest begins with the first call that finds the congestion over."""
+        """Returns whether clients that send much must wait, because the node is congested or pauses after a large write. The
+        pause begins with the first call that finds the congestion over.
+        """
         if self._began_ms is not None and not is_congested:
             self._rests_until_ms = now_ms + min(now_ms - self._began_ms, REST_MS_MAX)
             self._began_ms = None

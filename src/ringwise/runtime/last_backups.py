@@ -18,7 +18,7 @@ FILE = "last-backups"
 
 
 def read_last_backups(data_dir: Path) -> LastBackups:
-    """A missing or unreadable file counts as no backup, so that it cannot keep the node from starting."""
+    """Returns the times of the last backups. A missing or unreadable file counts as no backup, so that the node can start."""
     try:
         return msgspec.json.decode((data_dir / FILE).read_bytes(), type=LastBackups)
     except FileNotFoundError:

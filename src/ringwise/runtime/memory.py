@@ -57,6 +57,6 @@ def tune_garbage_collector() -> None:
 
 
 def keep_shrinking_pools() -> None:
-    """Frees one of the spare Lua interpreters that a burst of scripts has left, now and then every SHRINK_EVERY_S."""
+    """Frees one of the spare Lua interpreters that a burst of scripts has left, at once and again every SHRINK_EVERY_S."""
     shrink_pool()
     asyncio.get_running_loop().call_later(SHRINK_EVERY_S, keep_shrinking_pools)

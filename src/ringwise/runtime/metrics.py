@@ -268,7 +268,7 @@ _NO_COMMANDS = dict.fromkeys(sorted({command.group for command in TABLE.commands
 
 
 class By(NamedTuple):
-    """One value for each value of a label, or of several labels."""
+    """The samples of a metric that has labels: the names of the labels, and a number for each combination of their values."""
 
     labels: tuple[str, ...]
     values: Mapping[str, float] | Mapping[tuple[str, str], float] | Mapping[tuple[str, str, str], float]

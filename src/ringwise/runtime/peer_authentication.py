@@ -160,7 +160,9 @@ class ProofExchange:
         return is_only_nonce or not self._dials
 
     def message(self, keys: Sequence[bytes]) -> PasswordProofs:
-        """Returns what to tell the peer now."""
+        """Returns the next message for the peer: this end's nonce, and a proof for each key. The accepting end leaves the
+        proofs out until the peer has proved one of the keys.
+        """
         shown = keys if self._dials or self.common(keys) else ()
         return PasswordProofs(self._nonce, [self._proof(key, self._role) for key in shown])
 

@@ -116,8 +116,10 @@ class Dialer:
             await self._link.closed.wait()
 
     def _end_unreturned(self) -> None:
-        """Closes a link that `_connect` has connected, but not returned because its task was cancelled. uvloop closes such a
-        connection without `connection_lost` or `is_closing`, and a write to it raises. So this must happen before any other turn.
+        """Closes the link that is left over if the dialer's task is cancelled just after `_connect` has connected.
+
+        uvloop closes such a connection without telling the link, and a write to it raises. So call this before any other
+        turn.
         """
         if self._newest_link is not None and self._newest_link is not self._link:
             self._newest_link.abort()

@@ -54,7 +54,9 @@ class LinkOwner(Protocol):
 
 
 class PeerLink(asyncio.Protocol):
-    """`dialled` is the address that this node has dialled, or None if the peer has dialled. `judge` gets the peer's Hello, and
+    """This node's end of a connection to another node.
+
+    `dialled` is the address that this node has dialled, or None if the peer has dialled. `judge` gets the peer's Hello, and
     calls `accept`, `refuse` or `end_probe`. A link that `is_quiet` sends no Hello by itself, so `judge` can look at the peer
     while the peer learns nothing of this node.
     """

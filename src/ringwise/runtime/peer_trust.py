@@ -32,8 +32,8 @@ CANNOT_CHECK = "the default user is restricted, so no node may join until the me
 
 
 class PeerTrust:
-    """Knows which lines of this node's password files each peer has proved, and what follows from that. `keys` stand for these
-    lines. `admits_all` says that only admins need a password, if anybody does.
+    """Tracks which lines of this node's password files each peer has proved, and decides which peers get a link. `keys` are
+    derived from these lines. `admits_all` says that ordinary clients need no password, although admins may.
     """
 
     def __init__(self, node: Node, keys: Sequence[bytes] = (), *, has_tls: bool = False, admits_all: bool = True):
@@ -47,7 +47,7 @@ class PeerTrust:
 
     @property
     def wants_proof(self) -> bool:
-        """Returns whether this node keeps anything from clients that have no password."""
+        """Returns whether this node wants peers to prove a password: it has a password, or its default user is restricted."""
         return bool(self.keys) or restricts_default(self._topology.document)
 
     @property
@@ -60,7 +60,7 @@ class PeerTrust:
         return topology.allows(Format.PROVED_PASSWORDS) and not (is_open and topology.unproved)
 
     def guards_peer_port(self) -> bool:
-        """Returns whether the default user may be restricted, because peers need a password, too."""
+        """Returns whether peers need a password to connect to this node. Only then may an ACL restrict the default user."""
         return not self._admits_all or (bool(self.keys) and not self._topology.unproved)
 
     def refusal(self, proved: frozenset[bytes] | None, hello: Hello | None = None) -> str:
@@ -95,7 +95,9 @@ class PeerTrust:
         self._report_open_port()
 
     def _unproved(self) -> frozenset[NodeId]:
-        """Returns the other members that lack the line which most members have proved, if the cluster needs such a line."""
+        """Returns the other members that have not proved the password line which most members have proved. The result is
+        empty without TLS, or if no member wants a proof.
+        """
         others = self._topology.members.keys() - {self._node.id}
         if not self.has_tls or not (self.wants_proof or self._wanting & others):
             return frozenset()
@@ -103,7 +105,9 @@ class PeerTrust:
         return min(lacking, key=len, default=frozenset(others))
 
     def _report_unproved(self) -> None:
-        """Names the upgraded members that are unproved. They need attention once nothing else keeps the upgrade from ending."""
+        """Tells the operator which upgraded members have proved no common password line. That is a condition if only these
+        members keep the upgrade from ending, and otherwise a note.
+        """
         topology = self._topology
         conditions = self._node.conditions
         upgraded = {node for node in topology.members if topology.formats.get(node, 0) >= Format.PROVED_PASSWORDS}

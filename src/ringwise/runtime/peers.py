@@ -72,9 +72,11 @@ class Peers:
         port_offset: Callable[[NodeId], int] = lambda _: 0,
         trust: PeerTrust | None = None,
     ) -> None:
-        """`authenticator` makes the authenticator of a link, given whether this node has dialled. It and `cipher` are None
-        without credentials. `port_offset` returns what to add to a member's peer port. Without `trust`, the node has no password
-        to prove inside TLS.
+        """Prepares the object, without listening or dialling.
+
+        `authenticator` makes the authenticator of a link, given whether this node has dialled. It and `cipher` are None
+        without credentials. `port_offset` returns what to add to a member's peer port. Without `trust`, the node has no
+        password to prove inside TLS.
         """
         self._port_offset = port_offset
         self.loop = loop
@@ -159,7 +161,9 @@ class Peers:
         return PeerLink(self, dialer.address, partial(self._judge, dialer), is_quiet)
 
     def _judge(self, dialer: Dialer | None, link: PeerLink, hello: Hello) -> None:
-        """Accepts or refuses a link by the peer's Hello, or closes it if only that was needed. No `dialer` means incoming."""
+        """Accepts or refuses a link by the peer's Hello, or closes the link if this node needed only the Hello. `dialer` is
+        None for an incoming link.
+        """
         if not link.check_trust(hello):
             return
         reason = self.node.membership.handshake.check_hello(hello, link)
@@ -241,8 +245,9 @@ class Peers:
                 self._callers[address] = Dialer(self, address, None, self._rng), self.loop.time()
 
     def needs_link(self, hello: Hello) -> bool:
-        """Returns whether to keep the link to a seed. It is not needed to this node itself, from a member to an empty node, or to
-        a node that another dialer serves: of two links, the node would use only the newer.
+        """Returns whether to keep the link to a seed that has sent this Hello. The link is not needed if the seed is this
+        node, if the seed is empty while this node is a member, or if another dialer serves the seed. A moved node keeps no
+        such link while it checks whether it is a copy.
         """
         if hello.node == self.node.id or hello.node in self._dialers or (self.is_member and not hello.cluster):
             return False
@@ -291,15 +296,17 @@ class Peers:
         self.node.note_stopped(peer)
 
     async def _limit_dialing(self, hosts: list[str]) -> None:
-        """Lets waiting operations run once the first attempts to reach the members have had time for DNS, a connection and a
-        Hello. The node waits so long because a slow member may know that this directory is a copy (T9).
+        """Ends the wait of `check_tried` after a time limit, even if some members have not answered. The limit allows for
+        DNS, a connection and a Hello, because a slow member may know that this directory is a copy (T9).
         """
         await self.resolver.wait_for_first(hosts, FIRST_LOOKUPS_S)
         await asyncio.sleep(DIAL_TIMEOUT_S + HELLO_TIMEOUT_S)
         self._end_dialing()
 
     def check_tried(self) -> None:
-        """Lets the operations run that wait after a start, once each member has been reached or has failed to answer (R2)."""
+        """Releases the operations that a starting node holds back, if each member has been reached or has failed to answer
+        (R2).
+        """
         has_begun = self._is_dialing and self._dialing_limit is not None
         if has_begun and all(each.failure or each.peer() for each in self._dialers.values()):
             self._end_dialing()
@@ -311,7 +318,9 @@ class Peers:
             self.node.membership.copy_guard.set_dialing(False)
 
     def use_keys(self, keys: Sequence[bytes]) -> None:
-        """Takes the keys of changed password files. Inside TLS, the links prove them anew, and need not be closed for that."""
+        """Switches to the keys of changed password files. With TLS, the links stay open, and prove the new keys. Without TLS,
+        all links are closed if a key was removed.
+        """
         has_lost_key = not {*self.trust.keys} <= {*keys}
         self.trust.keys = keys
         if self.trust.has_tls:

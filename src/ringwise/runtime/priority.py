@@ -17,7 +17,7 @@ _COMPACTION_THREAD = "rocksdb:low"
 
 
 def lower_compaction_priority() -> None:
-    """Has an effect only on Linux. Call it after opening the engine, which starts the threads of the compactions."""
+    """Lowers the priority of RocksDB's compaction threads, on Linux only. Call it after the engine has started them."""
     try:
         for thread in Path("/proc/self/task").glob("*"):
             with suppress(FileNotFoundError, ProcessLookupError):  # This thread has just ended.

@@ -519,7 +519,9 @@ class Process:
         await self._http.listen(settings.host, settings.http_port, shared=True)
 
     def _port_offset(self, member: NodeId) -> int:
-        """Returns what to add to a member's peer port, which is 0 unless the way leads through admin/supervision/dev_wan.py."""
+        """Returns what to add to a member's peer port when dialling it. That is 0, except that `ringwise dev` routes the
+        links to other data centres through the ports of its simulated network (admin/supervision/dev_wan.py).
+        """
         return self._settings.wan_port_offset if member in self._node.topology.distant else 0
 
     # -- after each turn

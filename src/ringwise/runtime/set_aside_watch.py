@@ -12,7 +12,9 @@ CHECK_S = 5.0
 
 
 async def watch_set_aside(directory: Path, conditions: Conditions) -> None:
-    """Shows the size of the old data, and returns when they are deleted. Only a node that ends sets data aside."""
+    """Shows the size of the old data as a note in `ringwise status`, and returns when the data are deleted. No new data can
+    appear later, because a node sets data aside only when it ends.
+    """
     while (size := await asyncio.to_thread(set_aside_bytes, directory)) is not None:
         conditions.set_note(
             "set_aside",

@@ -139,15 +139,17 @@ def machine_memory_mb() -> int:
 
 
 def block_cache_mb(cache_mb: int) -> int:
-    """Returns the MiB of RocksDB's cache, which comes on top of the record cache, and takes from it if it is too small."""
+    """Returns the size in MiB of RocksDB's block cache, which comes on top of the record cache of `cache_mb`."""
     return max(8, cache_mb // 4)
 
 
 def default_memtable_mb() -> int:
-    """A large memtable is flushed less often, into fewer SSTables, but its log must be replayed within seconds."""
+    """Returns the default size of the memtable in MiB, which grows with the machine's memory. A large memtable is flushed
+    less often, but its log must be replayed within seconds.
+    """
     return min(512, max(16, machine_memory_mb() // 32))
 
 
 def default_cache_mb() -> int:
-    """The default is small enough that a trial cluster of three nodes leaves most of the memory free."""
+    """Returns the default size of the record cache in MiB. Three nodes on one machine then leave most of its memory free."""
     return max(16, machine_memory_mb() // 16)

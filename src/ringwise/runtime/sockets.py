@@ -72,8 +72,8 @@ class Accepted(NamedTuple):
 class Acceptor:
     """Accepts the connections of listeners. It calls `pause` if a listener should rest for `ACCEPT_PAUSE_S`.
 
-    A connection may have waited in the queue of its listener during a pause of the process (R22). So the listener has to be
-    asked after each pause, or later connections would seem to be as old.
+    It notes when each listener's queue was last empty, which tells how long a connection may have waited (R22). So call
+    `accept_some` whenever the process has stood still, or later connections would seem to have waited through that time.
     """
 
     def __init__(self, pause: Callable[[socket.socket], None]) -> None:

@@ -50,21 +50,23 @@ class TlsSocket(ssl.SSLSocket):
         return b"".join(parts)
 
     def send(self, data: bytes, flags: int = 0) -> int:  # type: ignore[override]  # the server sends only bytes
-        """After BlockingIOError, the next call must begin with the same bytes."""
+        """Sends data, and returns the number of bytes sent. After BlockingIOError, the next call must begin with the same
+        bytes.
+        """
         try:
             return super().send(data)
         except ssl.SSLWantReadError, ssl.SSLWantWriteError:
             raise BlockingIOError from None
 
     def close(self) -> None:
-        """First sends TLS's closing alert if possible, so that the client knows that it has got everything."""
+        """Closes the socket, if possible after TLS's closing alert, which tells the client that it has got everything."""
         with suppress(OSError, ValueError):
             self.unwrap()
         super().close()
 
 
 class TlsAuthenticator:
-    """The `Authenticator` with TLS, on bytes in memory. `certificate` is the one that the context shows, in DER."""
+    """The `Authenticator` that runs TLS on a peer link, with buffers in memory. `certificate` is this node's own, in DER."""
 
     def __init__(self, context: ssl.SSLContext, *, dials: bool, name: str | None = None, certificate: bytes = b""):
         self.authenticated = False
@@ -185,7 +187,9 @@ class _Contexts:
 
 
 class _ListenerContext(ssl.SSLContext):
-    """Gives each new connection the `current` context. A listener of the event loop keeps the one that it was opened with."""
+    """A TLS context that delegates each new connection to the `current` context. So certificates can be renewed, although a
+    listener of the event loop cannot change its context.
+    """
 
     current: ssl.SSLContext
 

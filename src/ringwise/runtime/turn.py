@@ -60,15 +60,17 @@ def extra_share(unflushed_memtables: float, spare: float) -> float:
 
 
 def slice_ms(since_ms: float, share: float) -> float:
-    """Returns the length of the next slice of background work: `share` times the `since_ms` that requests have had since the last
-    slice, within limits. It grows with long turns, because timers run only once a turn.
+    """Returns for how many milliseconds background work may run next: `share` times `since_ms`, within limits. `since_ms` is
+    the time that requests have had since the last such slice, so background work keeps its share even when turns are long.
     """
     return min(SLICE_MS_MAX, max(SLICE_MS_MIN, since_ms * share))
 
 
 def pause_s(overrun_ms: float, share: float) -> float:
-    """Returns how long requests get the event loop after a slice of background work, whose part of the time is `share`. A slice
-    overruns on a large record. Without a longer pause then, a large frame would need a whole flush to pass its link.
+    """Returns the seconds to leave to requests between two slices of background work, which gets `share` of the time.
+
+    The pause grows if the last slice took `overrun_ms` too long, as on a large record. Otherwise a large frame could not get
+    through its link until the whole flush is over.
     """
     return max(SLICE_MS_MIN / min(0.5, share), overrun_ms / max(1.0, share)) / 1000
 
@@ -112,7 +114,9 @@ class Turn:
         self._after_pause: list[Callable[[], None]] = []
 
     def enter(self) -> None:
-        """Opens a turn, if none is open. Call it before every input. Within a turn, it renews the time only after a pause."""
+        """Opens a turn, if none is open. Call it before every input. In an open turn, it updates the node's time only if the
+        process has stood still.
+        """
         if self._open and _clock() < self._pause_check_s:
             return
         wall_ms, past_ns = divmod(time.time_ns(), 1_000_000)
@@ -137,8 +141,9 @@ class Turn:
             self._node.advance(self._past_ms + now_ms - self.began_ms)
 
     def time(self, replies: Sequence[object | None], durations: Durations, weight: int) -> None:
-        """Times commands from the start of this turn to the end of the turn after which no entry of `replies` is None, and adds
-        that to `durations`, `weight` times. Nothing is timed while MEASUREMENTS_MAX measurements are open.
+        """Measures the latency of commands: from the start of this turn to the end of the turn in which their `replies` are
+        all filled in. The result counts `weight` times in `durations`. Does nothing while MEASUREMENTS_MAX measurements are
+        open.
         """
         if len(self._measurements) < MEASUREMENTS_MAX:
             self._measurements.append((replies, self.began_ms, durations, weight))

@@ -28,7 +28,7 @@ class _Begun(NamedTuple):
 
 
 class UndoOrders:
-    """Implements `Undo` of server/jobs.py."""
+    """Starts and tracks this node's orders to write flushed keys back. It implements `Undo` of server/jobs.py."""
 
     def __init__(self, node: Node, flushed: FlushedData) -> None:
         self._node = node
@@ -62,7 +62,7 @@ class UndoOrders:
             self._flushed.unpin(flush)
 
     def stop(self) -> None:
-        """Makes the present order end before its next keys."""
+        """Asks the running order to stop before it restores further keys."""
         self._wanted_until_s = 0.0
 
     def check_idle(self) -> None:

@@ -30,8 +30,8 @@ async def result_of[T](
 
 
 class ThreadWorker:
-    """The `Worker` of the store, on threads that start when they are needed. `submit` takes the work for a thread, and `done`,
-    which the event loop then calls in a turn, with the result or the exception.
+    """The store's `Worker`, whose threads start when they are needed. `submit(work, done)` runs `work` in a thread. The event
+    loop then calls `done` in a turn, with the result or the exception.
     """
 
     def __init__(
@@ -62,7 +62,9 @@ class ThreadWorker:
             self._threads[-1].start()
 
     async def close(self, *others: ThreadWorker) -> None:
-        """Ends the threads of this worker and the `others`, after all work, including that which its results submit."""
+        """Waits until this worker and the `others` are idle, and ends their threads. It also waits for work submitted
+        meanwhile.
+        """
         # The turn that a result has opened may submit more before this resumes.
         while busy := [each for each in (self, *others) if each._pending]:
             await busy[0]._idle.wait()

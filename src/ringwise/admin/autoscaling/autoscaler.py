@@ -62,7 +62,9 @@ class Autoscaler:
         self.provider.inventory()
 
     def run_round(self, now_s: float) -> Report:
-        """Observes the cluster, and adds, drains or releases nodes, unless `dry_run`. A StartError becomes a report to wait."""
+        """Observes the cluster, adds, drains or releases nodes, and returns a report. With `dry_run`, it changes nothing. A
+        StartError is not raised: the report then says that the autoscaler waits, and why.
+        """
         try:
             report = self._step(now_s)
         except StartError as error:

@@ -46,7 +46,7 @@ class Limits:
 
 
 class Decision(NamedTuple):
-    """`change` is the number of nodes to add; -1 drains one, and 0 changes nothing."""
+    """What the policy has decided, and why. `change` is the number of nodes to add; -1 drains one, and 0 changes nothing."""
 
     change: int
     reason: str
@@ -54,7 +54,7 @@ class Decision(NamedTuple):
 
 
 class Policy:
-    """Remembers since when the load has been high or low, and decides by that. Times are monotonic seconds."""
+    """Decides on the number of nodes, by the load and by how long it has been high or low. Times are monotonic seconds."""
 
     def __init__(self, limits: Limits, now_s: float) -> None:
         self._limits = limits
@@ -127,8 +127,8 @@ class Policy:
         return -1, f"the load would be below {SHRINK_BELOW:.0%} with one node less"
 
     def _delayed(self, now_s: float, change: int, reason: str) -> tuple[int, str]:
-        """Lets `change` pass once it has been wanted for long enough and the cool-down is over, and starts a new cool-down. Until
-        then it returns 0, with a reason that says what it waits for.
+        """Returns `change` and `reason` if the change has been wanted for long enough and the cool-down is over, and then
+        starts a new cool-down. Otherwise it returns 0, with a reason that says what the change waits for.
         """
         limits = self._limits
         direction = min(change, 1)

@@ -20,7 +20,7 @@ class Drain(msgspec.Struct, frozen=True):
 
 
 def decode_drain(text: str, place: str) -> Drain | None:
-    """Returns None if the text is empty. Raises StartError, naming the `place` of the note, if it is damaged."""
+    """Decodes a drain's note, or returns None for an empty text. Raises StartError, naming its `place`, if it is damaged."""
     try:
         return msgspec.json.decode(text, type=Drain) if text else None
     except MALFORMED as error:
@@ -35,7 +35,7 @@ class Inventory(NamedTuple):
 
 
 class Provider(Protocol):
-    """All methods raise StartError if they fail. `inventory` is called before each of the others."""
+    """Starts and stops nodes. All methods raise StartError if they fail. `inventory` is called before each of the others."""
 
     def inventory(self) -> Inventory: ...
 
@@ -46,4 +46,4 @@ class Provider(Protocol):
         """Stores the note that a node is being drained, and so replaces any earlier note."""
 
     def release(self, node: str) -> None:
-        """Stops a node that has left, deletes its disk, and last the note of its drain. It may be repeated after a crash."""
+        """Stops a node that has left, and deletes its disk and then the note of its drain. It may be repeated after a crash."""

@@ -157,7 +157,7 @@ class Layout:
         )
 
     def join_address(self, node: NodeLayout) -> str | None:
-        """Returns the peer address through which this node joins, or None for a new cluster's first node, or the only one."""
+        """Returns the peer address through which this node joins, or None if it founds the cluster or is its only node."""
         other = self.other(node)
         if other is None or (node.number == 1 and not self.state.formed):
             return None

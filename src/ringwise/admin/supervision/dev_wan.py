@@ -76,7 +76,9 @@ class _End(asyncio.Protocol):
     """A connection to one of two nodes. What arrives here leaves at the other end, after the latency."""
 
     def __init__(self, wan: Wan, port: int, other: _End | None = None) -> None:
-        """Without `other`, a node has connected to this end, which then opens the other end to the peer `port`."""
+        """Creates one end of a relayed connection. An end without `other` has accepted a node's connection, and itself opens
+        the second end, to the other node's peer `port`.
+        """
         self._wan = wan
         self._port = port
         self._other = other

@@ -96,7 +96,9 @@ class MemberProcess(ChildProcess):
 
 
 class ProcessSupervisor(Supervisor[MemberProcess]):
-    """`values` has the options of `ringwise serve` by name. `command_line` turns such options into a process's arguments."""
+    """Runs the processes of `ringwise serve --processes`, and restarts them. `values` has the options of `ringwise serve` by
+    name. `command_line` turns such options into a process's arguments.
+    """
 
     def __init__(
         self, count: int, command_line: Callable[[Mapping[str, Any]], list[str]], values: Mapping[str, Any]

@@ -55,7 +55,9 @@ class ChildProcess:
         return self._process.pid if self._process is not None and self._process.returncode is None else None
 
     async def start(self, log: IO[bytes] | None = None, stdin: int = asyncio.subprocess.PIPE) -> None:
-        """The process writes to `log`, or else to this one's output. If `stdin` is a socket, it sends heartbeats there."""
+        """Starts the process, whose output goes to `log`, or else to the supervisor's own output. If `stdin` is a socket, the
+        process sends heartbeats there.
+        """
         self.stopping = False
         self._process = await asyncio.create_subprocess_exec(
             sys.executable,
@@ -91,7 +93,9 @@ class ChildProcess:
             await process.wait()
 
     def kill(self, number: signal.Signals = signal.SIGKILL) -> None:
-        """Avoids `Process.send_signal`, which would reap a process that has just ended, so that asyncio would report 255."""
+        """Sends the process a signal, if it runs. It avoids `Process.send_signal`, which would reap a process that has just
+        ended, so that asyncio would report the exit code 255.
+        """
         if (pid := self.pid) is not None:
             with contextlib.suppress(ProcessLookupError):  # It has ended, and `wait` is about to say how.
                 os.kill(pid, number)
@@ -276,7 +280,9 @@ class DevSupervisor(Supervisor[NodeProcess]):
         )
 
     def _find_seed(self, node: NodeLayout) -> NodeLayout | None:
-        """Returns a running node that knows `node` as given up, so that `node` can join through it anew. It blocks."""
+        """Returns a running node that lists `node` as a lost member, so that `node` can rejoin through it, or None. It
+        blocks.
+        """
         for other in self._nodes.values():
             if other.pid is not None:
                 with contextlib.suppress(CallError):
@@ -494,7 +500,7 @@ class DevSupervisor(Supervisor[NodeProcess]):
         return f"{name} is no longer cut off, but has not reached all others yet"
 
     async def _is_cut_off(self, node: NodeProcess) -> bool:
-        """Returns False if the node does not answer or does not run, since a partition ends with its node."""
+        """Returns whether `ringwise dev partition` has cut the node off. It is False if the node does not run or answer."""
         try:
             return node.pid is not None and await asyncio.to_thread(node.cut_off)
         except CallError:

@@ -94,7 +94,9 @@ class Cluster:
         )
 
     def ensure_bucket(self, bucket: str, rules: Rules) -> Rules:
-        """Creates a bucket with these rules, or gives them to an unused numbered one. Returns the rules that it still lacks."""
+        """Creates a bucket with these rules, or sets them on an unused numbered bucket. Any other existing bucket stays as it
+        is. Returns the wanted rules that the bucket does not have.
+        """
         present = self._buckets.get(bucket, {})
         lacking = {name: value for name, value in rules.items() if present.get(name) != value}
         if present and not (lacking and self._is_unused(bucket)):
@@ -195,7 +197,9 @@ class BucketClient(Client):
         return self._ask([(command, key, cursor) for key in keys], waits_for_quorum=waits_for_quorum)
 
     def _entry(self, key: bytes, command: bytes, context: bytes, *dumped: list[Any]) -> Entry | None:
-        """Builds an entry from the first reply to a dump, and further pages. Returns None if the key is replaced meanwhile."""
+        """Builds a key's entry from the first reply to `command`, and fetches any further pages of a collection. Returns None
+        if the key is replaced meanwhile.
+        """
         versions = []
         for type_name, value, expiry_ms, content_type, flags, *paging in dumped:
             version: Version | None = Version(
@@ -241,7 +245,7 @@ class BucketClient(Client):
         return found
 
     def write(self, changes: list[tuple[Entry, Entry]], *, overwrites: bool) -> dict[bytes, Unwritten]:
-        """Implements `Target.write`."""
+        """Replaces keys as `Target.write` describes, and returns the reason for each key that stays as it was."""
         temporaries = {
             new.key: temporary_name(new.key, self._key_bytes_max) for _, new in changes if self._needs_temporary(new)
         }
@@ -261,7 +265,9 @@ class BucketClient(Client):
         }
 
     def merge(self, parts: list[tuple[bytes, SavedPart]]) -> list[int | Unwritten]:
-        """Merges each part into its key. Returns the `Verdict` on each, or else why the node has refused it."""
+        """Merges parts of saved values into their keys with RW.MERGE. Returns for each part the node's `Verdict`, or why the
+        node has refused the part.
+        """
         replies = self._ask([replacement.merge_command(key, part) for key, part in parts])
         return [_reason(each) if isinstance(each, RingwiseError) else each for each in replies]
 
@@ -275,7 +281,9 @@ class BucketClient(Client):
         return replacement.by_temporary(new, expected, temporary) if temporary else replacement.at_once(new, expected)
 
     def _follow(self, plans: dict[bytes, Plan], copy_s: float) -> dict[bytes, RingwiseError]:
-        """Runs the plans side by side, and returns the errors by key. Nodes may need `copy_s` to place the temporary keys."""
+        """Sends the commands that replace each key (replacement.py), for all keys side by side, and returns the errors by
+        key. The timeout of RW.PLACE is longer by `copy_s`, because it copies a temporary key.
+        """
         errors: dict[bytes, RingwiseError] = {}
         # One step for each key at a time, so that a command that is sent again cannot overtake the next one.
         steps = {key: next(plan) for key, plan in plans.items()}
@@ -313,8 +321,8 @@ class BucketClient(Client):
                 self._room_due_s = time.monotonic() + RECOUNT_S
 
     def _level_of(self, words: Words) -> str | None:
-        """Returns the level for a command, or None for none. On a temporary key it is at least strong, because the read that
-        copies the key into place must see all its writes.
+        """Returns the consistency level to send with a command, or None to send no level. A chosen level is raised to strong
+        on a temporary key, because the read that copies the key into place must see all its writes.
         """
         if words[0] == b"RW.BUCKET":  # it takes no level
             return None
@@ -366,7 +374,9 @@ class BucketClient(Client):
         return f"{START_MEMBERS}; {EXPORT_ONE}"
 
     def _is_transient(self, outcome: object, waits_for_quorum: bool) -> bool:
-        """Returns whether a later attempt may not meet this error. Raises TransferError if the bucket is gone or denied."""
+        """Returns whether an outcome is an error that a retry may overcome. Raises TransferError if the bucket is gone or
+        denied.
+        """
         if isinstance(outcome, NoSuchBucket | NotAuthenticated):
             self._checked(outcome)
         if isinstance(outcome, QuorumNotReached):

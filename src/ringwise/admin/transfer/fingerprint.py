@@ -44,7 +44,7 @@ class Fingerprint(NamedTuple):
         return ABSENT in (one, other) and 0 < one.expiry_ms + other.expiry_ms <= soon_ms
 
     def _at(self, moment_ms: int) -> Fingerprint:
-        """Returns the fingerprint without the fields of a hash that have expired by `moment_ms`."""
+        """Returns the fingerprint that a hash has at `moment_ms`, when the fields that have expired by then are gone."""
         if len(self.digest) <= _HASH_BYTES:
             return self
         lasting = self.digest[:_HASH_BYTES]

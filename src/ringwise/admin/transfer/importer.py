@@ -88,7 +88,9 @@ class Importer:
             self._progress("copying", len(outcomes))
 
     def copy_all(self, target: Target) -> Iterator[list[Outcome]]:
-        """Does what `copy_pages` does for a whole bucket. Keys that the journal has and the source has lost come first."""
+        """Brings all keys of a bucket up to date as the caller iterates, and yields their outcomes in batches. The keys that
+        the source has deleted since the last run come first.
+        """
         deleted = (self._source.missing(target.label, keys) for keys in self._journal.pages())
         yield from self.copy_pages(target, chain(deleted, self._source.pages(target.label)))
         self._journal.finish()
@@ -149,8 +151,9 @@ class Importer:
         return False, last
 
     def _release(self, key: bytes, present: Fingerprint, last: Fingerprint) -> tuple[bool, Fingerprint]:
-        """Does what `_decide` does for a key that the source lacks, and updates the journal's notes on the other sources. Without
-        `replace`, the key stays if a client has changed it, or if another source has imported it, too.
+        """Returns whether to delete a key that the source lacks, and the journal's next fingerprint of it. It also updates
+        what the journal has for other sources. Without `replace`, the key stays if a client has changed it, or another source
+        claims it.
         """
         claims = self._journal.claims(key)
         holders = _holders(present, claims)
@@ -244,7 +247,9 @@ class Importer:
             yield from _bounded(map(checked, self._source.read(bucket, keys)), Entry.memory_bytes)
 
     def _pairs(self, target: Target, batch: list[Entry]) -> Iterator[tuple[Entry, Entry]]:
-        """Reads a batch from the cluster, except refused entries. Returns pairs (entry in the cluster, entry in the source)."""
+        """Reads the keys of a batch from the cluster, and returns pairs (entry in the cluster, entry in the source). It skips
+        the entries that cannot be imported.
+        """
         possible = [entry for entry in batch if not entry.refusal]
         return zip(target.read([entry.key for entry in possible]), possible, strict=True)
 

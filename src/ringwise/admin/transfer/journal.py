@@ -1,6 +1,6 @@
 """The journal of an import: a SQLite file with the fingerprint of each key that the import has written.
 
-It tells a later run which keys are the import's own. While a key is written, the journal has both its old and its new
+These *notes* tell a later run which keys are the import's own. While a key is written, its note has both the old and the new
 fingerprint. So after a run was killed, the next one still tells its own keys from those that a client has changed.
 
 Several sources can fill one bucket. Each source has a *claim* on the keys that it had at its last import.
@@ -34,7 +34,7 @@ CREATE TABLE IF NOT EXISTS aliases (alias PRIMARY KEY, route);
 
 
 def either(before: Fingerprint, after: Fingerprint) -> Fingerprint:
-    """Returns the note for a key that is being written, which stands for its states both `before` and `after` the write."""
+    """Returns the note for a key that is being written. That note stands for both the state `before` and the state `after`."""
     return Fingerprint(_EITHER + msgpack.encode(sorted({*states_in(before), after})), 0)
 
 
@@ -54,8 +54,8 @@ class Claim(NamedTuple):
 
 
 class Journal:
-    """Without a path, the journal is temporary. `route` is "SOURCE to CLUSTER", so that several imports can share a file. All
-    methods raise sqlite3.Error, also if another import has the file open.
+    """The open journal of one import. It is temporary if it has no path. `route` names the import as "SOURCE to CLUSTER", so
+    that several imports can share a file. All methods raise sqlite3.Error, also if another import has the file open.
     """
 
     def __init__(self, path: Path | None = None, route: str = "") -> None:
@@ -76,8 +76,8 @@ class Journal:
         self._database.close()
 
     def recognize(self, ids: Iterable[str], members: Iterable[str]) -> None:
-        """Takes over the notes of earlier imports that read this source under another name, as before a failover. Such an import
-        saw one of the `ids`, or read one of the addresses in `members` as a single server.
+        """Takes over the notes of earlier imports that read this source under another name, as before a failover. An import
+        read the same source if it saw one of the source's `ids`, or read one of the servers in `members` on its own.
         """
         with self._database as database:
             known = dict(database.execute("SELECT alias, route FROM aliases"))
@@ -130,7 +130,9 @@ class Journal:
         return [claim for claim in claims if claim.fingerprint not in (ABSENT, RELEASED)]
 
     def hand_over(self, key: bytes, fingerprint: Fingerprint) -> None:
-        """Sets the notes of other sources on a key to the state in which this source leaves it. The next `update` commits."""
+        """Replaces the other sources' notes on a key with `fingerprint`, the state in which this import leaves the key. The
+        next `update` commits the change.
+        """
         for bucket, _, _ in self._others:
             if self._get(bucket, key) not in (ABSENT, RELEASED):
                 self._put(bucket, key, fingerprint)

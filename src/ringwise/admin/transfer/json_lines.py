@@ -240,8 +240,8 @@ class FileSource:
             self._times_in_seconds += expiry_ms in _SECONDS
 
     def _add_library(self, line: _LibraryLine) -> None:
-        """Raises ValueError if the library's code does not declare its name, or differs from an earlier line's. The same library
-        may come again, because exports of several buckets may have been joined.
+        """Stores the library of functions in a line. Raises ValueError if its code does not declare its name, or differs from
+        an earlier line's. An identical library may come again, because exports of several buckets may have been joined.
         """
         name = line.library.encode()
         code = _bytes_of(line.code)
@@ -284,7 +284,7 @@ class FileSource:
 
 
 def _head_of(numbered: Iterator[tuple[int, bytes]]) -> list[tuple[int, bytes]]:
-    """Takes the first lines: BAD_LINES_MAX of them, or fewer if they reach HEAD_BYTES."""
+    """Consumes and returns the first lines of the input: BAD_LINES_MAX of them, or fewer if they reach HEAD_BYTES."""
     head = []
     for each in islice(numbered, BAD_LINES_MAX):
         head.append(each)
@@ -294,7 +294,9 @@ def _head_of(numbered: Iterator[tuple[int, bytes]]) -> list[tuple[int, bytes]]:
 
 
 def _other_kind(head: list[bytes]) -> str | None:
-    """If the first lines are not JSON Lines, returns what they are instead, to continue the words "the input"."""
+    """Returns None if the first lines look like JSON Lines. Otherwise it returns what they look like, as the rest of an error
+    message that begins with "the input", such as "is empty".
+    """
     if not head:  # as behind an export that could not begin
         return "is empty"
     if head[0][257:262] == b"ustar":
@@ -344,7 +346,9 @@ def _is_over(expiry_ms: int) -> bool:
 
 
 def _version_of(kind: str, fields: _Sibling, later_parts: Iterable[_KeyLine] = ()) -> Version | None:
-    """Returns None for a hash whose fields have all expired. Raises ValueError if the value does not fit the type `kind`."""
+    """Builds a version from the JSON fields of a key or a sibling. Returns None for a hash whose fields have all expired.
+    Raises ValueError if the value does not fit the type `kind`.
+    """
     expiry_ms = int(fields.expires_at_ms or 0)
     try:
         if kind in COLLECTIONS and isinstance(fields, _KeyLine):

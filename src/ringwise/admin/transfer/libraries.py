@@ -72,7 +72,9 @@ class ClusterLibraries:
         return LibrarySource(self.all() if keys else ()).read(LABEL, keys)
 
     def write(self, changes: list[tuple[Entry, Entry]], *, overwrites: bool) -> dict[bytes, Unwritten]:
-        """Tries refused changes again as long as others succeed, because a function may have moved to another library."""
+        """Loads, replaces or deletes libraries, and returns the reason for each refused change. It retries refused changes as
+        long as others succeed, because a function may have moved to another library.
+        """
         while True:
             refusals = {new.key: Unwritten(reason) for old, new in changes if (reason := self._write(old, new))}
             if len(refusals) == len(changes):

@@ -46,7 +46,7 @@ def header_of(version: int) -> bytes:
 
 
 def version_in(header: bytes) -> int:
-    """Raises RdbError if the header is damaged, or its version is not supported."""
+    """Returns the RDB version in a file's header. Raises RdbError if the header is damaged, or the version is not supported."""
     if not (found := re.fullmatch(rb"REDIS(\d{4})|VALKEY(\d{3})", header)):
         raise RdbError("its header is damaged or cut off")
     try:

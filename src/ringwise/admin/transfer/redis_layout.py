@@ -91,7 +91,9 @@ def master_name(sentinel: RedisServer, wanted: str | None) -> str:
 
 
 def sentinel_layout(sentinel: RedisServer, connect: Connect, name: str) -> Layout:
-    """Raises TransferError if the Sentinel does not watch a master with this name, or names a server that is no master."""
+    """Returns the layout of the master that a Sentinel watches under `name`. Raises TransferError if the Sentinel watches no
+    such master, or names a server that is no master.
+    """
     address = sentinel.call(b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", name.encode())
     if not address:
         raise Unavailable(f"the Sentinel at {sentinel.name} no longer watches {name}")

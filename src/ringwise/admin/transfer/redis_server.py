@@ -46,7 +46,7 @@ class Login(NamedTuple):
 
 
 class RedisServer:
-    """It never reconnects, so the cursors that the server returns stay valid. All methods raise TransferError."""
+    """One connection to a server. It never reconnects, so scan cursors stay valid. All methods raise TransferError."""
 
     def __init__(self, address: Address, login: Login, kind: type[Connection] = Connection) -> None:
         self.address = address

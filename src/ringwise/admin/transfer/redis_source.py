@@ -104,7 +104,9 @@ class RedisSource:
         return warnings
 
     def replication(self) -> Replication:
-        """Only a single server can be a replica, because for other sources the router finds the primaries."""
+        """Returns how recent the source's data are, which matters if it is a replica. Only a single server can be a replica,
+        because for other sources the router finds the primaries.
+        """
         for info in self.router.on_primaries(lambda primary: primary.server.info(b"replication")):
             if info.get("master_link_status") == "down":
                 return Replication(problem="this Redis is a replica that has lost its primary")
@@ -188,7 +190,9 @@ class RedisSource:
         return _scan(key, kind, b"0", FIRST_MEMBERS) if kind in COLLECTIONS and kind != "stream" else (b"EXISTS", key)
 
     def _entry(self, bucket: str, key: bytes, kind: str, first: _Reading) -> Entry | None:
-        """Completes the entry from the `first` read. Returns None if the key has changed its type, expiry or server meanwhile."""
+        """Builds a key's entry from its `first` read, and reads the rest of a collection. Returns None if the key has changed
+        its type, expiry or server meanwhile.
+        """
         _, kind_now, expiry_ms, reply = first
         if kind_now != kind or expiry_ms is None:
             return None
@@ -279,7 +283,9 @@ class RedisSource:
         return [(key, answer.replies[0].decode()) for key, answer in zip(keys, answers, strict=True)]
 
     def _ask(self, reads: list[Words], bucket: str) -> list[_Reading]:
-        """Sends reads of one key each. Other clients may come in between, so it asks for the expiry before and after each."""
+        """Sends commands that read one key each, and returns each reply with the key's type and expiry. It asks for the
+        expiry before and after each read, because another client may change the key in between.
+        """
         requests: list[tuple[bytes, list[Words]]] = []
         for read in reads:
             expiry = (b"TIME",), (b"PTTL", key := read[1])

@@ -3,6 +3,8 @@
     a value that fits into one command     RW.LOAD
     any other value                        page by page into a temporary key ─▶ count its members ─▶ RW.PLACE
 
+The commands for one key are its *plan*: a generator that yields them, and is sent their replies.
+
 Invariants
 * Only the last command changes the key. So wherever a plan ends, the key has its old value or its new one.
 * No harm stays if a command is applied twice.

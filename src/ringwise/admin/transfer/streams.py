@@ -72,7 +72,9 @@ class StreamRows:
         self._entries = 0
 
     def add[Text](self, part: StreamValue[Text], bytes_of: Callable[[Text], bytes]) -> None:
-        """`bytes_of` converts names and values to bytes. Raises ValueError if an id is invalid, or an entry lacks a value."""
+        """Adds the entries and groups of one part of the stream. `bytes_of` converts names and values to bytes. Raises
+        ValueError if an id is invalid, or an entry lacks a value.
+        """
         values = []
         twins = Counter[Id]()
         head = self._head
@@ -103,7 +105,9 @@ class StreamRows:
 
 
 def with_groups(page: list[Pair], members: Members) -> set[bytes]:
-    """Returns the rows of a page, and those of the groups that they belong to. Each row is its name and value joined."""
+    """Returns the rows in a page of a stream, and the rows of the consumer groups that they belong to. Each row is its name
+    and value joined.
+    """
     groups = rows.groups_of(name for name, _ in page)
     return {*(name + rest for name, rest in page), *(name + members[name] for name in groups)}
 
@@ -155,7 +159,9 @@ def _behind(text: str) -> bytes | None:
 
 
 def read_from_redis(key: bytes, count: int, stream: StreamRows) -> Generator[tuple[bytes, ...], Any]:
-    """Reads a whole stream into `stream`, `count` entries first. It yields short commands, and is sent their replies."""
+    """Reads the stream at `key` in Redis into `stream`, in pages, of which the first has `count` entries. This generator
+    yields each command to send, and the caller sends the reply back in.
+    """
     start: bytes | None = b"-"
     while start:
         found = [(id_.decode(), fields) for id_, fields in (yield b"XRANGE", key, start, b"+", b"COUNT", b"%d" % count)]
@@ -166,7 +172,7 @@ def read_from_redis(key: bytes, count: int, stream: StreamRows) -> Generator[tup
 
 
 def read_state(key: bytes, stream: StreamRows) -> Generator[tuple[bytes, ...], Any]:
-    """Reads all of a stream but its entries, in the manner of `read_from_redis`."""
+    """Reads all of a stream but its entries. Like `read_from_redis`, it yields commands, and is sent their replies."""
     info = _named((yield b"XINFO", b"STREAM", key))
     last = info[b"last-generated-id"].decode()
     deleted = info.get(b"max-deleted-entry-id", b"0-0").decode()

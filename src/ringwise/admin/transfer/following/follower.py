@@ -128,7 +128,9 @@ class Follower:
                 time.sleep(PAUSE_S)
 
     def finish(self) -> None:
-        """Catches up for the last time, and tells the importer the unequal keys. A key that still changes counts as different."""
+        """Copies the last changes, and gives the importer the keys that still differ, for its report. A key that is still
+        being written in Redis counts as different.
+        """
         self.catch_up()
         time.sleep(max(0.0, self._changed_s + QUIET_S - time.monotonic()))
         self._is_last_round = True

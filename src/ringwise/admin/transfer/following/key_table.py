@@ -19,7 +19,9 @@ CREATE INDEX findings ON verdicts (bucket, key, verdict, reason) WHERE verdict !
 
 
 class KeyTable:
-    """All methods raise sqlite3.Error. Other threads may read the counts."""
+    """The queue of keys that wait to be copied, and the last verdict on each key, such as equal or different. All methods
+    raise sqlite3.Error. Other threads may read the counts.
+    """
 
     def __init__(self) -> None:
         self._database = sqlite3.connect("")
