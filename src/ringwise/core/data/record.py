@@ -216,7 +216,10 @@ def with_collection(head: bytes, collection: Indexed) -> LargeRegister:
 
 
 def with_indexed_state(register: bytes, state: Indexed) -> bytes:
-    """Returns the register with `state` in place of the bytes of the same state. One with a base is returned unchanged."""
+    """Returns a register (merging/register.py) with its encoded state replaced by `state`, the same state split into pages.
+
+    A register that also keeps an earlier state, its base, is returned unchanged.
+    """
     return register if any(register[_BASE_LENGTH]) else with_collection(register[:REGISTER_BASE_AT], state)
 
 
@@ -298,7 +301,11 @@ def bytes_header(value: bytes) -> bytes:
 
 
 def with_long_value(record: bytes, value: bytes) -> bytes:
-    """Returns the record with `value` in place of STAND_IN, its only value. So the long value is copied only once."""
+    """Puts a long `value` into a record that was made with the placeholder STAND_IN as its only value, and returns the
+    result.
+
+    In this way, the long value is copied only once.
+    """
     head, _, tail = record[CHECKSUM_BYTES:].rpartition(STAND_IN)
     # In msgpack, STAND_IN has a header of two bytes.
     parts = (head, value, tail) if record[FORM_AT] == PLAIN else (head[:-2], bytes_header(value), value, tail)
@@ -533,7 +540,7 @@ def with_value(head: Record, value: bytes) -> Record:
 
 
 def _decode_head(head: bytes) -> Record:
-    """Decodes the head of a paged record. Raises RecordDamaged unless it has one empty value, and else only expiries."""
+    """Decodes the head of a paged record. Raises RecordDamaged unless its versions are one empty value and maybe expiries."""
     state = decode(head) if len(head) > FORM_AT and head[FORM_AT] in (PLAIN, GENERAL) else NOTHING
     values = [each for each in state.siblings if each.content_type != "\0e"]  # which is an expiry
     if len(values) != 1 or values[0].content_type[:1] == "\0" or values[0].tombstone or values[0].value:

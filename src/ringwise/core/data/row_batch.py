@@ -2,6 +2,7 @@
 
 Rows are sorted by slot, so a range of them can move without being understood. A `RowBatch` has storage keys in ascending order,
 and their records as an engine stores them. storage/bulk/ reads such rows from an engine, and ingests them into a store.
+A *run* is a sorted list of such rows.
 
 A large collection travels as its pages, followed by its head (core/data/collections/sent_pages.py).
 """
@@ -67,8 +68,8 @@ class BatchMaker:
     """
 
     def __init__(self, runs: Iterator[Run], large_bytes: int | None = None) -> None:
-        """Pass `large_bytes` if the receiver can read single records by their keys. It then gets only the checksum of a record
-        that is larger, needs work before it is sent, or has an unreadable page.
+        """Prepares to send the rows in `runs`. Pass `large_bytes` if the receiver can read single records by their keys. It
+        then gets only the checksum of a record that is larger, is costly to encode, or has an unreadable page.
         """
         self.is_done = False
         self._pieces = _pieces_of(runs, large_bytes)
@@ -146,7 +147,9 @@ def _pieces_of(runs: Iterator[Run], large_bytes: int | None) -> Iterator[Run | P
 
 
 def _as_sent(record: bytes, large_bytes: int | None) -> bytes:
-    """Returns the complete record. With `large_bytes`, one that is large, incomplete or costly to encode gives its checksum."""
+    """Returns the complete bytes of a record. If `large_bytes` is given, it returns only the checksum of a record that is
+    larger, incomplete or costly to encode.
+    """
     if large_bytes is None:
         return encoded(record)
     needs_work = isinstance(record, Indexed) or may_be_large_collection(record)

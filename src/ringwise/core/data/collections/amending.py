@@ -42,7 +42,8 @@ class Amendment(Struct, array_like=True, frozen=True):
 def can_amend(earlier: Source, source: Source) -> bool:
     """Returns whether a copy of `earlier` can be brought to the state `source` by sending only the members that differ.
 
-    Equal members must mean the same in both. So they need the same type and cut, and the collection must not have been replaced.
+    That is not so if the collection was replaced meanwhile, or has another type or `Source.cut`: equal rows could then show
+    different values.
     """
     state = as_indexed(source.record)
     is_continued = state is not None and state.totals.oldest_stamp <= max_stamp(earlier.record)

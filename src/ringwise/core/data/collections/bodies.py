@@ -3,7 +3,7 @@
 A key mostly has one type. After concurrent writes it may have several, until the next write that adds a member ends the hidden
 ones (V9, replaced_types.py). Each type has a *body*, which is a state with its own trees and totals, and without a context.
 
-Invariant: `others` never has a version of a member, so a head stays small whatever the key holds.
+Invariant: the versions of members are always in a body, so a head stays small whatever the key holds.
 """
 
 from __future__ import annotations
@@ -44,7 +44,9 @@ def rows_of(state: IndexedCollection, role: str) -> Rows:
 
 
 def differing_rows(one: IndexedCollection, other: IndexedCollection) -> Iterator[tuple[Row, Row]]:
-    """Yields both rows of each member in which two collections differ. It reads no page that they share."""
+    """Yields, for each member in which two collections differ, its versions in `one` and in `other`. It reads no page that
+    the two share.
+    """
     for role in other.by_type | one.by_type:
         mine = rows_of(one, role)
         theirs = rows_of(other, role)

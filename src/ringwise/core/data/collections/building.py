@@ -63,10 +63,14 @@ class Source(ABC):
 
     @abstractmethod
     def rewritten(self, keys: list[bytes], values: list[bytes], seen: list[Dot]) -> Batch:
-        """Returns the new versions that copy some encoded rows. The vector `seen` covers all members of the copy."""
+        """Returns the versions that the copy gets for the source's rows with these `keys` and encoded `values`. `seen` is a
+        version vector that covers all members of the copy.
+        """
 
     def summary_keys(self) -> Collection[bytes]:
-        """Returns the keys of the rows whose copies depend on other rows. An amendment always rewrites them."""
+        """Returns the keys of the rows whose copies depend on other rows, such as a stream's consumer groups. They are
+        rewritten whenever the copy is brought up to date (amending.py).
+        """
         return ()
 
     def ending(self) -> Batch:
@@ -214,7 +218,7 @@ def rows_class(role: str) -> type[Rows]:
 
 
 def _totals_of(rows: Iterable[Row], stamp: int) -> Totals:
-    """Returns the totals of rows whose versions all have this stamp, and are no contributions."""
+    """Returns the `Totals` of these rows. All their versions must have this stamp, and none may be an increment."""
     codes = list(map(pack, chain.from_iterable(rows)))
     checksum = reduce(xor, map(xxh3_64_intdigest, codes), 0)
     return Totals(checksum, sum(map(len, codes)), stamp, stamp, count=len(codes)) if codes else Totals()

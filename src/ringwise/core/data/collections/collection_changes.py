@@ -2,6 +2,9 @@
 
 `with_delta` does that for the coordinator and for the other owners. It gives exactly the state that `versions.merge_states`, the
 join of two complete states, would give: tests/core/data/test_collection_changes.py compares them.
+
+`generic` is the function that merges two fully decoded states. A state's *progress* says which changes it contains. A change
+is *missing* if the state has seen its dot, but lacks its effects (core/data/causal_context.py).
 """
 
 from __future__ import annotations
@@ -108,8 +111,9 @@ def after_write(state: IndexedCollection, new: Sequence[Sibling], covered: Cover
 
 
 def after_delta(state: IndexedCollection, delta: Delta, generic: Join, encoded_delta: bytes = b"") -> bytes:
-    """Returns a large collection after a delta, whose bytes the caller may pass. If the change cannot be made member by member,
-    the whole collection is decoded for `generic`.
+    """Applies a delta to a large collection, and returns the new record. `encoded_delta` saves encoding the delta again.
+
+    If the change cannot be made member by member, the whole collection is decoded and merged by `generic`.
     """
     encoded_delta = encoded_delta or deltas.encode_delta(delta)
     try:
@@ -153,8 +157,8 @@ def merge_delta(record: bytes, encoded_delta: bytes, generic: Join) -> bytes:
 
 
 def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
-    """Returns the state after a delta, or None if the caller has to merge whole states. That is so if the collection has no
-    members before or after the change, or if the result `is_too_mixed`.
+    """Returns the state after a delta, or None if the caller has to merge whole states. None comes if the collection has no
+    members before or after the change, or is left with too few for an index (`is_too_mixed`).
     """
     # hot path
     if len(delta.siblings) <= FEW and (after := _after_few(state, delta, encoded_delta)) is not None:
@@ -229,10 +233,10 @@ def _bodies_after(
 
 
 def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
-    """Does as `with_delta` for what most commands write, but faster. Returns None if the delta or the state does not fit.
+    """Returns the state after a small delta that arrives in order, as the fast path of `with_delta`, and otherwise None.
 
-    Each new version must belong to one member, and have the next counter of its actor. Each removed version must be present, and
-    belong to one of the same members.
+    Each new version must belong to one member, and have the next counter of its actor. Each removed version must be present,
+    and belong to one of the same members.
     """
     # hot path
     covered = delta.covered
@@ -311,9 +315,9 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
 
 
 def _next_in_order(before: Progress, delta: Delta) -> _News | None:
-    """Returns what a delta means for a state with the progress `before`, or None if the delta is out of order.
+    """Returns the effects (`_News`) of a delta on a state with the progress `before`, or None if the delta is out of order.
 
-    It is in order if each change has the next counter of its actor, and replaces only versions that the state has seen.
+    A delta is in order if each change has the next counter of its actor, and replaces only versions that the state has seen.
     """
     # hot path
     if before.cloud or before.missing or delta.repeated or not delta.siblings:
@@ -334,7 +338,9 @@ def _next_in_order(before: Progress, delta: Delta) -> _News | None:
 
 
 def _in_any_order(state: IndexedCollection, delta: Delta) -> _News:
-    """Returns what a delta means for the state, even if it arrives twice or out of order."""
+    """Returns the effects of a delta that may have arrived twice or out of order: the state's new progress, the dots of the
+    delta's changes, the versions to add, and the dots to remove.
+    """
     before = state.progress
     dots = DotSet(state.progress)
     changes = delta.changes()
@@ -361,7 +367,9 @@ def _names_in(versions: Iterable[Sibling]) -> list[bytes]:
 
 
 def _joined(mine: Row, new: Sequence[Sibling], covered: Container[Dot], removed: list[Sibling]) -> Row:
-    """Returns a member's sorted versions after a change, and appends those of `mine` that are `covered` to `removed`."""
+    """Returns a member's versions `mine` plus `new`, sorted, without those whose dots are in `covered`. The dropped versions
+    are appended to `removed`.
+    """
     # hot path
     left = [*new]
     for each in mine:
@@ -377,8 +385,9 @@ def _joined(mine: Row, new: Sequence[Sibling], covered: Container[Dot], removed:
 def _rows_after(
     state: IndexedCollection, names: Iterable[bytes], new: Iterable[Sibling], covered: Set[Dot], removed: list[Sibling]
 ) -> tuple[Rows, _Changed]:
-    """Adds the versions `new`, and moves those that are `covered` from the members `names` to `removed`. Returns the new rows,
-    and the changed members that the other trees may need.
+    """Returns the tree of members after a change, and the old and new versions of the changed members, for the other trees.
+
+    The change adds the versions `new`. The members `names` lose their versions in `covered`, which are appended to `removed`.
     """
     # hot path
     by_name: dict[bytes, Row] = dict.fromkeys(names, ())

@@ -1,4 +1,7 @@
-"""An excerpt has some members of an indexed collection, so that a command about these need not send the others (V3)."""
+"""An excerpt has some members of an indexed collection, so that a command about these need not send the others (V3).
+
+`generic` is the function that merges two fully decoded states.
+"""
 
 from __future__ import annotations
 
@@ -85,10 +88,11 @@ def is_excerpt(record: bytes) -> bool:
 
 
 def with_confirmation(record: bytes, names: Collection[bytes]) -> bytes:
-    """Returns the record to replicate for a write that has found its members `names` as it wanted them.
+    """Returns the record to replicate when a client's reply relies on the members `names`, although no write has changed
+    them.
 
-    The client's reply relies on that state, so it has to reach W owners. A large collection therefore gets a *confirmation*,
-    which is only sent: the versions of these members, or proof of their absence. Any other record is returned unchanged.
+    Their state has to reach a quorum of owners. A large collection therefore gets a *confirmation*, which is only sent: the
+    versions of these members, or proof of their absence. Any other record is returned unchanged.
     """
     state = as_indexed(record)
     if state is None or not names:
@@ -101,8 +105,10 @@ def with_confirmation(record: bytes, names: Collection[bytes]) -> bytes:
 
 
 def lacks_only_sums(record: bytes, excerpt: bytes) -> bool:
-    """Returns whether `record` is a large collection that differs from another owner's `excerpt` only in contributions. These
-    merge without the earlier changes, because each has the total of its actor.
+    """Returns whether `record` is a large collection that differs from another owner's `excerpt` only in increments of
+    fields.
+
+    An increment can merge without the earlier changes, because it stores the total that its actor has added.
     """
     theirs = records.unpack_excerpt(excerpt)
     indexed = as_indexed(record)
@@ -113,7 +119,7 @@ def lacks_only_sums(record: bytes, excerpt: bytes) -> bool:
 
 
 def merge_excerpt(record: bytes, excerpt: bytes, generic: Join) -> bytes:
-    """Merges another owner's excerpt into `record`. If that is no large collection, the result is an excerpt, too."""
+    """Merges another owner's excerpt into `record`. If `record` is no large collection, the result is an excerpt, too."""
     indexed = as_indexed(record)
     if indexed is not None:
         delta = delta_from_excerpt(record, excerpt)

@@ -1,4 +1,8 @@
-"""Joins records of which one is an indexed collection, a delta or an excerpt, mostly without a look at all members (V4)."""
+"""Joins records of which one is an indexed collection, a delta or an excerpt, mostly without a look at all members (V4).
+
+`generic` is the function that merges two fully decoded states. `missing` has the changes whose dots the result has seen, but
+whose effects it lacks (core/data/causal_context.py).
+"""
 
 from __future__ import annotations
 
@@ -43,7 +47,7 @@ MISSING_MAX = 10_000  # changes that the context of one client adds
 
 
 def merge(a: bytes, b: bytes, generic: Join) -> bytes:
-    """Merges two records. `generic` joins decoded states, and mostly gets only the members that differ. Raises RecordDamaged."""
+    """Merges two records. Usually only the members that differ are decoded. Raises RecordDamaged."""
     if type(a) is IndexedCollection and deltas.is_delta(b):  # as each write comes to the other owners
         return after_delta(a, deltas.decode_delta(b), generic, b)
     # An excerpt comes second, also beside a delta. As a state, it would say that all other members were removed.
@@ -75,7 +79,7 @@ def merge(a: bytes, b: bytes, generic: Join) -> bytes:
 
 
 def _merge_by_steps(mine: IndexedCollection, theirs: IndexedCollection) -> bytes | None:
-    """Merges two states by replaying recent revisions. Returns None if neither remembers all that the other lacks."""
+    """Merges two states by applying the recent deltas of one to the other. Returns None if neither remembers enough deltas."""
     if (last := theirs.revisions.last) is not None and last.base == mine[:CHECKSUM_BYTES]:
         return theirs  # the usual case: one revision ahead
     if mine.progress == theirs.progress:
@@ -92,7 +96,9 @@ def _merge_by_steps(mine: IndexedCollection, theirs: IndexedCollection) -> bytes
 
 
 def _merge_by_pages(mine: IndexedCollection, theirs: IndexedCollection, generic: Join) -> bytes:
-    """Merges two large collections by comparing their trees, unless they share no type or have very different sizes."""
+    """Merges two large collections by comparing their trees. If they share no type or have very different sizes,
+    `_merge_by_sifting` merges them instead.
+    """
     missing = mine.progress.missing_in_join(theirs.progress)
     small, large = sorted((mine, theirs), key=records.size_of)
     is_shared = share_a_type(mine, theirs)
@@ -112,9 +118,10 @@ def _merge_by_pages(mine: IndexedCollection, theirs: IndexedCollection, generic:
 
 
 def _merge_by_sifting(large: IndexedCollection, small: Record, missing: Collection[Dot], generic: Join) -> bytes:
-    """Merges a small state into a large collection. `missing` has the missing changes of the result.
+    """Merges a small state into a large collection.
 
-    Only members that `small` has seen can go. These are usually very few or nearly all, so only the smaller side is decoded.
+    The merge can remove only members that `small` has seen. These are usually very few or nearly all, so only the seen or
+    only the unseen members are decoded.
     """
     few, are_left = sift(large, Seen.by(small))
     if not are_left:
@@ -123,8 +130,8 @@ def _merge_by_sifting(large: IndexedCollection, small: Record, missing: Collecti
 
 
 def _remains(state: IndexedCollection, unseen: list[Sibling], theirs: Iterable[Sibling]) -> Record:
-    """Returns `state` with only the versions that can survive a merge: those that the other state has not seen or still has
-    (`theirs`), and those that belong to no member.
+    """Returns `state` with only the versions that can survive a merge with another state: those `unseen` by the other, those
+    that the other still has (`theirs`), and those that belong to no member.
     """
     return state.with_siblings(list({*unseen, *state.others, *filter(state.has_version, theirs)}))
 

@@ -3,8 +3,8 @@
 * For a command about a few members, the reader asks about their *names* (`AboutNames`). An owner with the same versions of them
   does not answer with a record. Any other owner sends an *excerpt*: the versions of these members, and all dots that it has
   seen.
-* For a command about all members, the reader sends its *progress* (core/data/causal_context.py). An owner remembers the last
-  revisions to its state, and sends the changes that the reader lacks. Under load, two owners rarely have the same state at the
+* For a command about all members, the reader sends its *progress*, which says what changes it has. An owner remembers its
+  last deltas, the *revisions*, and sends those that the reader lacks. Under load, two owners rarely have the same state at the
   same moment, but each has nearly all changes of the other.
 * If the owner does not remember enough revisions, it sends a *stub*. The reader then fetches what it lacks in pages
   (core/transfer/catch_up.py).
@@ -67,9 +67,9 @@ _question_decoder = msgspec.msgpack.Decoder(AboutAll | AboutNames | AboutPages)
 
 
 def question(record: bytes, names: Collection[bytes] | None = None) -> bytes:
-    """Encodes the question about what this node's `record` lacks. With `names`, it may be limited to these members.
+    """Encodes a request that asks another owner for what this node's `record` lacks, or only for the members `names`.
 
-    It begins with the checksum of the record. Without a record, a question about names begins with UNKNOWN.
+    The request begins with the checksum of the record. Without a record, a request about names begins with UNKNOWN.
     """
     checksum = record[:CHECKSUM_BYTES]
     if isinstance(record, IndexedCollection) and (
@@ -157,7 +157,8 @@ def _changes_for(state: IndexedCollection, reader: Progress) -> bytes | None:
 
 
 def _contradicts(state: IndexedCollection, reader: Progress) -> bool:
-    """Returns whether a reader that has all writes of `state` has exactly these, although its checksum differs.
+    """Returns whether the reader has exactly the same writes as `state`. The caller knows that the reader has at least these,
+    and that the checksums differ.
 
     That happens only if one node has collected removed members (V8). A repair then merges the complete states.
     """
@@ -210,7 +211,9 @@ def placement_in(stub: bytes) -> tuple[Sequence[Sibling], Progress]:
 
 
 def head_of_change(change: bytes) -> bytes:
-    """Returns the record in a change as it is sent, without the content that a stub, a patch or a long string stands for."""
+    """Returns the versions and the context of a replicated write as a record. If the write is a stub, a patch or a long
+    string, the record has no members and no value bytes.
+    """
     if is_stub(change):
         return head_in(change)
     return patches.head_in(change) if patches.is_patch(change) else records.head_of(change)
@@ -224,10 +227,10 @@ def head_in(stub: bytes) -> bytes:
 
 
 def goes_as_stub(base: bytes, state: IndexedCollection, before: bytes = b"") -> bool:
-    """Returns whether a write of `state` must be sent as a stub, because neither its changes nor all of it can be sent.
+    """Returns whether a write of `state` must be sent as a stub, because neither its changes nor the whole state can be sent.
 
-    The changes since the checksum `base` may be remembered, or be computed from the record `before`. The whole is not sent if it
-    exceeds RECORD_BYTES_MAX, or is a copy that the owners have staged.
+    The changes since the checksum `base` may be remembered, or be computed from the record `before`. The whole state is not
+    sent if it exceeds RECORD_BYTES_MAX, or is a copy that the owners have staged.
     """
     bridge(before, state)
     return (state.is_placed or state.encoded_size > RECORD_BYTES_MAX) and changes_since(base, state) is None
@@ -272,8 +275,9 @@ def lacks_only_drops(record: bytes, reply: bytes) -> bool:
 
 
 def continues(stub: bytes, record: bytes) -> bool:
-    """Returns whether `record` is a large collection, and the stub's collection has all its changes. Otherwise the peer's may
-    have been deleted and built anew.
+    """Returns whether the peer's collection, for which `stub` stands, has all changes of the large collection `record`.
+
+    The result is False if `record` is no large collection.
     """
     indexed = as_indexed(record)
     return indexed is not None and progress_of(stub).includes(indexed.progress)
@@ -297,7 +301,7 @@ def select_members(record: bytes, names: Collection[bytes]) -> bytes:
 
 
 def ready_to_send(base: bytes, record: bytes, before: bytes = b"") -> bytes:
-    """Returns a written record in a condition in which `as_sent` can send it without reading the disk.
+    """Prepares a written record so that `as_sent` need not read the disk, and returns the prepared record.
 
     The changes since the checksum `base` may be remembered, or be computed from the record `before`. Otherwise the whole
     collection is encoded now. So PageUnreadable is raised here, where the write can still fail.
@@ -318,10 +322,11 @@ def ready_to_send(base: bytes, record: bytes, before: bytes = b"") -> bytes:
 
 
 def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:
-    """Returns the base and the bytes with which a written record is sent. `base` is the checksum before the write.
+    """Returns what to send to the other owners for a written record, as (base, bytes). `base` is the checksum before the
+    write.
 
-    The bytes are the changes since `base` if possible, else the complete record, and else a stub with the base UNKNOWN. One more
-    byte behind the base says that they are no complete state.
+    The bytes are the changes since `base` if possible, else the complete record, and else a stub with the base UNKNOWN. For
+    changes and for a stub, the returned base has one extra byte as a mark.
     """
     if not isinstance(record, IndexedCollection):
         patch = patches.since(base, record) if type(record) is LargeString else None

@@ -47,7 +47,9 @@ def differing_keys(one: Tree, other: Tree) -> Iterator[bytes]:
 
 
 class _Cursor:
-    """The part of a tree that a comparison has not visited: first `entries`, then `pages`. Both descend, so the next is last."""
+    """The part of a tree that a comparison has not visited yet: first `entries`, then `pages`. Both lists are in descending
+    order, so the next item is the last.
+    """
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree

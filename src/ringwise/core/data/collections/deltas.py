@@ -63,10 +63,10 @@ def is_first_form(record: bytes) -> bool:
 
 
 def from_first_form(record: bytes, has_base: bool) -> bytes:
-    """Converts a delta that release 0f4377a has logged. Raises one of `UNDECODABLE` if it is damaged.
+    """Converts a logged delta from the old format of release 0f4377a. Raises one of `UNDECODABLE` if it is damaged.
 
-    That form does not say whether it has the full effects of the dots that it lists. They count as received if this node has the
-    state from which the delta was made (`has_base`), and otherwise as missing.
+    That format does not say whether a delta has the full effects of the dots that it lists. They count as received if this
+    node has the state from which the delta was made (`has_base`), and otherwise as missing.
     """
     names, vector, cloud, siblings = _first_form_decoder.decode(memoryview(record)[FORM_AT + 1 :])
     if not records.is_intact(record) or sum(last for _, last in vector) > _FIRST_FORM_DOTS_MAX:
@@ -77,8 +77,8 @@ def from_first_form(record: bytes, has_base: bool) -> bytes:
 
 
 def repetition(siblings: list[Sibling], names: Iterable[bytes] = (), covered: Iterable[Dot] = ()) -> bytes:
-    """Encodes a delta that sends existing versions again, without those that they once replaced. It also removes the versions
-    `covered` of the members `names`.
+    """Encodes a delta that sends the existing versions `siblings` again, and removes the versions `covered` from the members
+    `names`. Unlike the original deltas, it does not say which versions `siblings` have replaced.
     """
     return encode_delta(Delta(list(names), list(covered), siblings, repeated=[each.dot for each in siblings]))
 
@@ -135,8 +135,8 @@ class Revisions(msgspec.Struct, gc=False):
     _size_max: int = 0  # beyond it, the first ones are dropped
 
     def and_then(self, revision: Revision, versions_size: int) -> Revisions:
-        """Returns these revisions and a new one, without the oldest if they are too many for a collection of `versions_size`
-        bytes.
+        """Returns these revisions with `revision` appended. The oldest are dropped if the list takes too much memory for a
+        collection of `versions_size` bytes.
         """
         # hot path
         revisions = self._all

@@ -36,7 +36,10 @@ class Derivation(NamedTuple):
         return self.tree.of_sorted(*columns_of(filter(None, entries)), snapshot)
 
     def changes(self, changed: Iterable[tuple[bytes, Row, Row]]) -> dict[bytes, bytes | None]:
-        """Returns the entries that must change, with None for one that goes. `changed` has names with their old and new rows."""
+        """Returns the updates that the derived tree needs, as a map from key to new value, in which None removes the key.
+
+        `changed` has the name, the old row and the new row of each changed member.
+        """
         # hot path
         entries: dict[bytes, bytes | None] = {}
         entry_of = self.entry_of

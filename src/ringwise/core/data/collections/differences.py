@@ -1,4 +1,4 @@
-"""The delta between two states of a collection, for when no revisions lead from one to the other (V3)."""
+"""The delta between two states of a collection, for when the deltas that led from one to the other are not known (V3)."""
 
 from __future__ import annotations
 
@@ -43,7 +43,9 @@ def bridge(before: bytes, after: bytes) -> None:
 
 
 def difference(state: IndexedCollection, record: bytes) -> Delta:
-    """Returns one delta whose merge into `record` equals that of the whole collection `state`. Shared pages are not read."""
+    """Returns one delta that has the same effect on `record` as a merge with the whole collection `state`. Pages that the two
+    share are not read.
+    """
     other = as_indexed(record) or records.unpack(record)
     mine = state.progress
     theirs = Progress.of(other)
@@ -66,8 +68,9 @@ def difference(state: IndexedCollection, record: bytes) -> Delta:
 def _differing(
     state: IndexedCollection, other: IndexedCollection | records.Record
 ) -> Iterator[tuple[Iterable[Sibling], Iterable[Sibling]]]:
-    """Yields pairs of some versions of `state`, and some versions that only `other` has. The first parts include every version
-    that `other` has not seen, and may have more.
+    """Yields the differences between two states in portions, each as (versions of `state`, versions that only `other` has).
+
+    The versions of `state` include all that `other` has not seen, and maybe more.
     """
     if isinstance(other, IndexedCollection) and share_a_type(state, other):
         rows = differing_rows(state, other)

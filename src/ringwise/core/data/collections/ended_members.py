@@ -4,6 +4,9 @@ Races and partitions leave such states, and the next write that adds something e
 `Members` and `Fields` would make of all versions, but only the few that differ from the rest are in memory (sifting.py).
 If many have ended and many are left, the node does not wait for that write, but *purges* the collection
 (core/transfer/purges.py).
+
+A member has *ended* if a `DEL` or an expiry of the whole key has removed it. A *sieve* is a filter that selects, or *takes*,
+some versions. A *body* has the members of one type.
 """
 
 from __future__ import annotations
@@ -42,9 +45,9 @@ GUESSES_MAX = 16  # of the members that were written last
 
 
 class Ended(Struct, frozen=True):
-    """The sieve that takes the members which a `DEL` or an expiry of the whole key has ended.
+    """The sieve that takes the members which have ended.
 
-    All fields are stamps: of the last `DEL`, of the last expiry, and the cut before which contributions no longer count.
+    All fields are stamps: of the last `DEL`, of the last expiry, and the `cut` before which increments no longer count.
     """
 
     deleted: int
@@ -74,8 +77,9 @@ EVERY_MEMBER = Ended(1 << 64)
 
 
 class Bulk(Sibling, frozen=True, gc=False):
-    """A placeholder for the many members that `sieve` takes, among the versions that a write replaces. With EVERY_MEMBER, it
-    stands for all members of the type `role`. Any other sieve takes members of all types.
+    """A placeholder that stands for all members which `sieve` takes, so that a write can replace them without listing them.
+
+    The sieve EVERY_MEMBER takes all members of the type `role`. Any other sieve takes members of all types.
     """
 
     role: str  # the content type of that collection
@@ -123,7 +127,10 @@ def members_of(kind: Kind | None, state: IndexedCollection, wall_ms: int) -> Mem
 
 
 def sides_beyond_memory(state: IndexedCollection, sieve: Ended) -> LargeSides | None:
-    """Does as `large_sides`, but reads no page of a collection that is small enough for one write to remove its members."""
+    """Returns a `LargeSides` if both the members that `sieve` takes and the rest are too many for memory, and otherwise None.
+
+    It reads no page of a collection that is small enough for one write to remove its members.
+    """
     return large_sides(state, sieve) if needs_purge(state.totals) else None
 
 
@@ -166,9 +173,10 @@ def has_newer(state: IndexedCollection, rival: Sibling, wall_ms: int) -> bool:
 
 
 def newest_shown(state: IndexedCollection, body: IndexedCollection, wall_ms: int) -> Sibling | None:
-    """Returns the newest visible version in `body`, or any that is newer than all other types of `state`, or None.
+    """Returns a visible version of `body` that decides whether the key shows this type, or None if no member is visible.
 
-    Unless a quick guess finds one, the function reads all pages of `body`, and caches the result.
+    That is any version which is newer than all other types of `state`, if a quick guess finds one. Otherwise the function
+    reads all pages of `body` for the newest version, and caches it.
     """
     stamps = [each.totals.stamp for each in state.bodies if each is not body]
     stamps += [each.stamp for each in state.others if each.content_type not in (MEMBER_TOMBSTONE, EXPIRY)]
@@ -214,7 +222,7 @@ def _likely_newest(state: IndexedCollection, body: IndexedCollection) -> Iterato
 
 
 def _all_rows(body: IndexedCollection) -> Iterator[Row]:
-    """Yields all rows. As a generator, it raises AllPagesNeeded only when the caller takes the first."""
+    """Yields the versions of each member of `body`. AllPagesNeeded is raised only when the caller asks for the first member."""
     yield from in_one_pass(body.rows.values(), body.rows.size)
 
 

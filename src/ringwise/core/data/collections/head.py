@@ -59,8 +59,9 @@ _without_content = lru_cache(indexed.without_content)
 
 
 def collection_in(record: bytes) -> IndexedCollection | None:
-    """Returns the large collection that a record or a register holds in memory, or None. Unlike `as_indexed`, it decodes
-    nothing.
+    """Returns the large collection that a record holds in memory, also inside a register (merging/register.py), or None.
+
+    Unlike `as_indexed`, it decodes nothing.
     """
     state = record.collection if type(record) is LargeRegister else record
     return state if type(state) is IndexedCollection else None
@@ -72,8 +73,9 @@ def with_collection(record: bytes, state: IndexedCollection) -> bytes:
 
 
 def after_flush(record: bytes, revisions_bytes_max: int) -> bytes:
-    """Returns an equal record that refers to the pages which a flush has stored, instead of keeping them in memory. Its
-    revisions are cut to `revisions_bytes_max`.
+    """Returns an equal record that refers to the pages which a flush has stored, instead of keeping them in memory.
+
+    The recent deltas that the record remembers are cut to `revisions_bytes_max`.
     """
     if (before := collection_in(record)) is None:
         return record
@@ -105,7 +107,9 @@ def has_pages(record: bytes) -> bool:
 
 
 def encode_head(record: bytes, trees: Sequence[Tree], generation: Generation | None) -> bytes:
-    """Encodes the head of the collection in `record`, with the roots of `trees`. `generation` is None if it has all pages."""
+    """Encodes the head of the collection in `record`, with the roots of `trees`. `generation` names the stored pages, and is
+    None if the head itself contains all pages.
+    """
     state = collection_in(record)
     assert state is not None
     context = *state.progress.lists(), state.world, state.partial
@@ -130,7 +134,7 @@ def is_head(stored: bytes) -> bool:
 
 
 def decode_head(stored: bytes, snapshot_of: Callable[[Generation, Sequence[Page]], Snapshot]) -> bytes:
-    """Returns the record that the store keeps in memory for a head whose checksum the caller has checked.
+    """Decodes a stored head into the record that the store keeps in memory. The caller must have verified the checksum.
 
     `snapshot_of` gets the generation and the roots of the trees, and returns the object that reads their stored pages.
     """

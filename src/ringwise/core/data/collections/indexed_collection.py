@@ -10,7 +10,8 @@ it changes. Whoever holds the state before still sees that, in any thread. The l
 If a change arrives before one that it covers, the earlier one is *missing* until it comes, too (core/data/causal_context.py).
 
 Concurrent writes can give a key members of several types. Each type then has its own trees, in a *body*: a state that has
-nothing but these members (bodies.py).
+nothing but these members (bodies.py). `others` are the versions that belong to no member, such as the key's expiry. The tree
+`removed` lists the deleted fields that still have versions, and the *revisions* are the last deltas that led to a state.
 
 collection_changes.py applies deltas, collection_merge.py joins states, and collection_excerpts.py sends single members.
 
@@ -143,7 +144,9 @@ class IndexedCollection(Indexed):
 
     @property
     def trees(self) -> list[Tree]:
-        """Returns the rows, the removed fields and the derived tree of each type. They all share one `Snapshot`."""
+        """Returns all trees of the collection: for each type, those of its members, of its removed fields, and of its second
+        order (derived.py). They all share one `Snapshot`.
+        """
         if self.bodies:
             return [tree for body in self.bodies for tree in all_trees_of(body)]
         return [self.rows, self.removed, *([] if self.derived is None else [self.derived])]
@@ -241,8 +244,8 @@ class IndexedCollection(Indexed):
         return self.derived  # type: ignore[return-value]  # by its kind
 
     def removals_since(self, earlier: bytes) -> int:
-        """Returns at most how many fields have entered `removed` since the record `earlier`, or 0 if that is no large
-        collection. The growth of the tree does not tell, because other fields may have been collected meanwhile.
+        """Returns an upper bound for the number of fields removed since the state `earlier`, or 0 if `earlier` is no large
+        collection. It counts writes, because the tree `removed` also shrinks when fields are collected.
         """
         if type(earlier) is not IndexedCollection or earlier.removed.root is self.removed.root:
             return 0
@@ -254,7 +257,9 @@ class IndexedCollection(Indexed):
             yield from zip(names, map(int.from_bytes, stamps), strict=True)
 
     def removal_stamp(self, row: Row) -> bytes | None:
-        """Returns a removed field's value in the tree `removed`, or None if the field exists or has no versions."""
+        """Returns the greatest stamp of a removed field's versions `row`, encoded for the tree `removed`. Returns None if the
+        field exists or has no versions.
+        """
         # hot path
         for each in row:
             if each.content_type == self.content_type:
@@ -310,7 +315,9 @@ def shared(state: IndexedCollection | None) -> IndexedCollection | None:
 
 
 def is_worth_an_index(record: bytes) -> bool:
-    """Returns whether the bytes are a collection that is large, or has missing changes. A sorted set is large sooner."""
+    """Returns whether the bytes are a collection that should be indexed: it has at least INDEX_FROM_BYTES, or has missing
+    changes. For a sorted set, the limit is lower.
+    """
     size = len(record)
     if size <= ROWS_BODY_AT or record[FORM_AT] != ROWS:
         return False
@@ -320,7 +327,9 @@ def is_worth_an_index(record: bytes) -> bool:
 
 
 def may_be_large(chunk: Sequence[bytes]) -> bool:
-    """Returns whether `indexed_if_large` may convert any of these records. Its loops run in C."""
+    """Returns False if a quick check shows that none of these records is a large collection or a paged string, so that the
+    caller can skip `indexed_if_large`.
+    """
     # hot path
     longest = max(map(len, chunk))
     if longest * SORTED_SHARE < INDEX_FROM_BYTES or _INDEXED_FORMS.isdisjoint(forms := set(map(_form_of, chunk))):
@@ -404,7 +413,10 @@ def having_bodies(state: IndexedCollection, bodies: Sequence[IndexedCollection])
 
 
 def is_too_mixed(count: int, types: int, others: Sequence[Sibling]) -> bool:
-    """Returns whether `count` versions of members are too few for an index to pay, beside several `types` or many `others`."""
+    """Returns whether a key is not worth an index, because it has several `types` or many `others`, and only few members.
+
+    `count` is the number of the members' versions.
+    """
     return (types > 1 or len(others) > OTHERS_MAX) and count <= max(OTHERS_MAX, len(others))
 
 
@@ -419,7 +431,7 @@ def all_trees_of(body: IndexedCollection) -> tuple[Tree, Tree, Tree]:
 
 
 def without_content(role: str, world: int, partial: int) -> IndexedCollection:
-    """Returns the template from which `following` makes the first state of a collection."""
+    """Returns an empty collection of the content type `role`, as the template from which `following` makes a first state."""
     empty = IndexedCollection()
     empty.content_type = role
     empty.kind = maps.KINDS.get(role)
@@ -439,7 +451,7 @@ def following(
     removed: Tree,
     derived: Tree | None,
 ) -> IndexedCollection:
-    """Returns a new collection of these parts, with the content type, `world` and `partial` of `state`."""
+    """Builds the next state of a collection from these parts. It takes the content type and the record's flags from `state`."""
     # hot path: each attribute of a subclass of bytes takes a slow look-up, so they are set at once.
     vector = [*progress.vector.items()]
     world = state.world
@@ -489,7 +501,7 @@ def with_trees(state: IndexedCollection, trees: Sequence[Any]) -> IndexedCollect
 
 
 def with_others(state: IndexedCollection, others: Sequence[Sibling]) -> IndexedCollection:
-    """Returns the collection with `others` in place of its own, and without revisions."""
+    """Returns a copy of the collection whose versions that belong to no member are `others`. The copy has no revisions."""
     other = copy_of(state)
     other.others = tuple(others)
     other.totals = state.totals.after(others, state.others)

@@ -42,8 +42,8 @@ def _rows_of(record: bytes, content_type: str) -> Rows:
 def changes_unseen_by(context: Context, record: bytes) -> bytes | None:
     """Returns what a copy that has seen `context` must merge to catch up with `record`.
 
-    A small record is returned whole. A large collection gives the lacking changes, b"" for none, or None if it has forgotten
-    some.
+    A small record is returned whole. For a large collection, the result is a delta, b"" if the copy lacks nothing, or None if
+    the collection no longer remembers all the changes.
     """
     flag = [LINEARIZABLE_DOT] * has_linearizable_flag(record)  # no context has it (V10)
     state = as_indexed(record)

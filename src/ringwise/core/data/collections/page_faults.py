@@ -28,9 +28,9 @@ class PageCold(BaseException):
 
 
 class PageUnreadable(Exception):
-    """A stored page cannot be read. The store knows that already, so a catcher only gives up or begins again.
+    """A stored page cannot be read. The store has noted the fault already, so the caller only has to give up or begin again.
 
-    This is no `Failure`, because a script or a MULTI would go on after one.
+    The class does not derive from `Failure`, because a script or a MULTI would go on after a `Failure`.
     """
 
     def __init__(self, reason: str, head_key: bytes, is_lasting: bool) -> None:

@@ -20,13 +20,17 @@ from ringwise.core.data.types.or_set import MEMBER_TOMBSTONE
 
 
 def are_left_to_purge(state: IndexedCollection, hidden: Set[str]) -> bool:
-    """Returns whether a write should leave the members of the `hidden` types to a purge, because both sides are large."""
+    """Returns whether a write should leave the members of the `hidden` types to a purge, because both they and the shown
+    collection are large.
+    """
     is_large = any(needs_purge(body.totals) for body in state.bodies if body.content_type in hidden)
     return is_large and is_worth_ranges(with_types(state, state.by_type.keys() - hidden))
 
 
 def flags_for(content_type: str) -> int:
-    """Returns the flags of the member tombstone that asks for the purge of a type. Others have 0, 1 or a stamp."""
+    """Encodes a content type as the flags of the member tombstone that asks for its purge. Other member tombstones have 0, 1
+    or a stamp as their flags.
+    """
     return int.from_bytes(content_type.encode())
 
 

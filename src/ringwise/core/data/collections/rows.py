@@ -128,7 +128,9 @@ class ListRows(Rows):
         return entry_in(leaf.values[at])
 
     def entries(self, start: int, end: int, backwards: bool = False, having: bytes = b"") -> Iterator[Sibling]:
-        """Returns the entries with start <= rank < end. Those whose values lack the bytes `having` may be skipped."""
+        """Returns an iterator over the entries with start <= rank < end. To speed up a search for the bytes `having`, it
+        skips the leaves that do not contain them.
+        """
         runs: Iterable[list[bytes]] = map(itemgetter(1), self.runs(start, end, backwards))
         if having:
             runs = (values for values in runs if having in b"".join(values))

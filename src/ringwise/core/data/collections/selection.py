@@ -36,7 +36,8 @@ def has_absent_names(members: Collection[bytes]) -> bool:
 
 
 def by_hash(members: Collection[bytes], start: int, wanted: int) -> Iterator[tuple[int, bytes]]:
-    """Returns (hash, name) of the members in ascending order from the hash `start` on, of which the caller takes about `wanted`.
+    """Returns an iterator over (hash, name) of the members, in ascending order from the hash `start` on. `wanted` estimates
+    how many the caller will take.
 
     Removed or expired fields may come, too, because skipping any number of them could take very long.
     """

@@ -1,7 +1,8 @@
 """Finds the members of a large collection that an expiry, a DEL or a context takes away (V4).
 
-Mostly these are nearly all or nearly none, so only the smaller side is in memory. It follows from the totals of the state, or
-from those of a recent state and the revisions since. Otherwise all pages are read, once for this state and those that follow it.
+A `Sieve` divides the members into two *sides*: those that it takes, and those that it leaves. Mostly one side has nearly all, so
+only the smaller side is in memory. That side follows from the totals of the state (totals.py), or from those of a recent state
+and the deltas since. Otherwise all pages are read, once for this state and those that follow it.
 If both sides are large, a join or a purge goes in parts instead (core/data/merging/long_join.py).
 """
 
@@ -73,14 +74,14 @@ class LargeSides(NamedTuple):
 
 
 class AllPagesNeeded(PageCold):
-    """Aborts work that cannot wait, but would have to read all pages of a collection. Its `read` loads nothing, because that
-    would hold up other work that waits for single pages.
+    """Aborts work that cannot wait, but would have to read all pages of a collection. Unlike with other `PageCold` errors, no
+    worker loads the pages, because that would hold up the work that waits for single pages.
     """
 
 
 class _Noted(Totals, dict=True, gc=True):
-    """Totals that also cache what some sieves have found. They last through flushes, and later states have them in their
-    revisions.
+    """A collection's `Totals`, with a cache of what some sieves have found. The cache survives flushes, and later states
+    reach it through the deltas that they remember.
     """
 
     @property
@@ -95,7 +96,10 @@ class _Noted(Totals, dict=True, gc=True):
 
 
 def sift(state: IndexedCollection, sieve: Sieve) -> Sifted:
-    """Returns one side of the collection's members, usually the smaller. It may raise PageCold or PageUnreadable."""
+    """Returns either the versions that `sieve` takes or those that it leaves, usually whichever are fewer, and says which.
+
+    It may raise PageCold or PageUnreadable.
+    """
     if (found := _known(sieve, state.progress, state.totals)) is not None:
         return found
     sides = _by_revisions(state, sieve) or _by_pages(state, sieve)
@@ -122,8 +126,10 @@ def may_have_two_large_sides(state: IndexedCollection, sieve: Sieve) -> bool:
 
 
 def large_sides(state: IndexedCollection, sieve: Sieve) -> LargeSides | None:
-    """Returns the smaller side and a sample of what is left if both sides are too large for memory, and otherwise None. It
-    caches what it finds for `sift`, and may raise PageCold or PageUnreadable.
+    """Checks whether both sides of the sieve are too large for memory. If so, it returns which side is smaller and a sample
+    of the versions that are left, and otherwise None.
+
+    It caches what it finds for `sift`, and may raise PageCold or PageUnreadable.
     """
     if not may_have_two_large_sides(state, sieve):
         return None
@@ -157,7 +163,9 @@ def all_versions(state: IndexedCollection) -> Iterator[Sibling]:
 
 
 def in_one_pass[T](rows: Iterable[T], count: int) -> Iterable[T]:
-    """Returns the rows for a loop that pauses for other work (B6). Raises AllPagesNeeded as `all_versions` does."""
+    """Wraps `count` rows so that a loop over them pauses for other work (B6). Raises AllPagesNeeded if they are many, and the
+    caller must not wait.
+    """
     if count > slices.PACED_AT_ONCE and not may_wait.get():
         raise AllPagesNeeded(lambda: None)
     return slices.paced(rows)

@@ -54,7 +54,7 @@ _keys_of = attrgetter("keys")
 
 
 class Tree:
-    """A change returns a new tree, and subclasses say what keys and values mean. An entry's *rank* is its index by key."""
+    """An immutable B+tree, whose changes return a new tree. An entry's *rank* is its index in the order of the keys."""
 
     __slots__ = ("__weakref__", "memory_bytes", "root", "size", "snapshot")
 
@@ -233,7 +233,7 @@ class Tree:
         return after, old
 
     def with_entries(self, entries: Mapping[bytes, bytes | None], replaced: dict[bytes, bytes] | None = None) -> Self:
-        """Returns the tree with these entries, of which None removes its key, and puts the previous ones into `replaced`."""
+        """Returns the tree with these entries set. A value of None removes its key. The old entries are put into `replaced`."""
         change = _Change(self, entries, {} if replaced is None else replaced)
         root = _root_of(change.below(self.root, sorted(entries)))
         return type(self)(root, count_of(root), self.memory_bytes + change.growth, self.snapshot)
@@ -245,7 +245,7 @@ class Tree:
         return type(self)(root, count_of(root), self.memory_bytes + change.growth, self.snapshot)
 
     def after(self, flushed: Flushed) -> Self:
-        """Returns an equal tree that reads the disk as a flush has left it, and no longer keeps the written pages in memory.
+        """Returns an equal tree that refers to the pages which a flush has written, and no longer keeps them in memory.
 
         The flush may have stored a tree from which this one does not descend. Freed pages that this one needs are read into
         memory.

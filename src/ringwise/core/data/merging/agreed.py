@@ -30,8 +30,8 @@ def with_linearizable_flag(record: bytes) -> bytes:
 
 
 def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
-    """Returns a copy of the record for reading, in which the key does not expire up to `until_ms`, and its fields expire only as
-    agreed. So a command still sees the value if the clock of its node is ahead.
+    """Returns a copy of the record for reading, in which the key's expiry is postponed beyond `until_ms`, and fields expire
+    only when the owners have agreed on it. So a command still sees the value if the clock of its node is ahead.
     """
     record = with_agreed_fields(record)
     if has_no_expiry(record) or visible_version(head_of(record), until_ms) is not None:

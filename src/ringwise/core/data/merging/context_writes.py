@@ -23,13 +23,14 @@ from ringwise.core.errors import ContextOvertaken
 
 
 def yielding(write: Write) -> Write:
-    """Returns a write of a value with the mark that keeps its expiry from ending an older sibling."""
+    """Returns `write` with the flag YIELDS, so that its value does not hide an older sibling that expires later."""
     return structs.replace(write, flags=write.flags | YIELDS)
 
 
 def sparing_unseen(write: Write, context: Context, record: bytes, wall_ms: int) -> Write:
-    """Returns what to write on `record` for a client's put or deletion with `context`. Raises ContextOvertaken if a put would
-    break a counter or a collection, and PageUnreadable.
+    """Adapts a client's put or deletion so that it spares the values in `record` that `context` has not seen, and returns it.
+
+    Raises ContextOvertaken if a put would break a counter or a collection, and PageUnreadable.
     """
     is_whole = _stays_whole(context, record, wall_ms)
     if not write.tombstone:

@@ -1,4 +1,8 @@
-"""Merges several owners' copies of a key that may be linearizable, and tells what the merge has left out (V10)."""
+"""Merges several owners' copies of a key that may be linearizable, and tells what the merge has left out (V10).
+
+A *register* is the record of a linearizable key up to release 0.4.0, with its Paxos ballots (register.py). Its state is
+*tentative* if it was accepted with a fast ballot, and so counts only if nearly all owners have it.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,7 @@ def copy_merge(local: bytes, other: bytes) -> bytes:
 
 
 def meets_linearizable(merged: bytes, local: bytes, incoming: bytes) -> bool:
-    """Returns whether the merge of `local` and `incoming` into `merged` concerns a linearizable key."""
+    """Returns whether a linearizable record took part in a merge, as `local`, as `incoming`, or as the result `merged`."""
     # hot path
     if is_linearizable(merged) or (local and local[FORM_AT] == REGISTER):
         return True
@@ -36,7 +40,7 @@ def meets_linearizable(merged: bytes, local: bytes, incoming: bytes) -> bool:
 
 
 def states_set_aside(merged: bytes, inputs: Iterable[bytes]) -> Iterator[bytes]:
-    """Yields the ordinary states of `inputs` that their merge has left out.
+    """Yields the non-linearizable states in `inputs` whose writes their merge, `merged`, has left out.
 
     A state counts as left out even if the accepted state of a register includes it, because Paxos may never choose that.
     """
@@ -49,20 +53,24 @@ def states_set_aside(merged: bytes, inputs: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def is_refused(theirs: bytes, merged: bytes) -> bool:
-    """Returns whether the merge has refused a later state in `theirs`. Only an agreed step can then make the owners equal."""
+    """Returns whether `theirs` is a register with a greater accepted ballot than `merged`, so that the merge has refused its
+    state. Only an agreed step can then make the owners equal.
+    """
     return not has_linearizable_flag(merged) and register.decode(merged).accepted < register.decode(theirs).accepted
 
 
 def needs_count(copies: Collection[bytes]) -> bool:
-    """Returns whether a merge cannot tell the key's state, because that depends on how many owners have each copy."""
+    """Returns whether the key's state must be found by counting the owners of each copy, instead of by a merge. That is so if
+    a copy is a register, and none has been converted yet.
+    """
     return any(map(is_register, copies)) and not any(map(has_linearizable_flag, copies))
 
 
 def recovered(merged: bytes, inputs: Iterable[bytes], owners: int) -> bytes:
-    """Returns what an owner stores in the place of a record that it has lost (S4). `inputs` are the other owners' records.
+    """Returns what an owner stores in the place of a record that it has lost (S4), given the other owners' records `inputs`.
 
-    That is their merge, unless the merge is tentative and too many of the `owners` have writes that it lacks. By storing it,
-    this owner would vote for a state that Paxos can no longer choose.
+    That is usually their merge, `merged`. But if its state is tentative, and too many of the `owners` have writes that it
+    lacks, Paxos can no longer choose it. The result then has those ordinary writes instead.
     """
     fast = register.decode(merged)
     if not register.is_fast(fast.accepted):

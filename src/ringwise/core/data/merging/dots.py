@@ -118,7 +118,9 @@ class DotSource:
         self.retired.clear()
 
     def put(self, old: bytes, value: bytes, stamp: int, expiry_ms: int = 0) -> bytes:
-        """Returns the record after a plain `SET`, which replaces all versions of `old`. It raises `stamp` above theirs."""
+        """Returns the record after a plain `SET`, which replaces all versions of `old`. The new version gets `stamp`, or a
+        greater one if that is needed to be the newest.
+        """
         # hot path
         if len(value) >= LONG_BYTES:
             old = records.without_long_values(old) if len(old) >= LONG_BYTES else old
@@ -223,7 +225,9 @@ class DotSource:
         expiry_ms: int = 0,
         tombstone: bool = False,
     ) -> bytes:
-        """Does as `replace` for one new tombstone, increment or expiry, and is quicker if `old` is no collection."""
+        """Returns the record `old` with one new tombstone, increment or expiry in place of the versions `replaced`, or of all
+        if that is None. It is a fast path of `replace` for records that are no collections.
+        """
         # hot path
         if not old and stamp:
             actor = self._new_actor()
@@ -320,7 +324,9 @@ class DotSource:
         expiry_ms: int,
         tombstone: bool,
     ) -> bytes:
-        """Does as `replace` for a large collection."""
+        """Returns the large collection `old` with the versions `new` in place of `replaced`. The arguments are those of
+        `replace`.
+        """
         # hot path
         for each in replaced or ():
             if type(each) is Bulk:
@@ -348,8 +354,10 @@ class DotSource:
         expiry_ms: int,
         tombstone: bool,
     ) -> bytes:
-        """Does as `replace` if `replaced` has placeholders for many members (ended_members.py). A replaced type with very many
-        members is only hidden, and a purge removes it later (replaced_types.py).
+        """Returns `old` with the versions `new` in place of `replaced`, which has placeholders for many members
+        (ended_members.py).
+
+        A replaced type with very many members is only hidden, and a purge removes it later (replaced_types.py).
         """
         bulks = [each for each in replaced if type(each) is Bulk]
         single = [each for each in replaced if type(each) is not Bulk]
@@ -409,7 +417,9 @@ class DotSource:
         return self._last_dot(DotSet(state).last_counters(self.prefix).items())[0]
 
     def _last_dot(self, counters: Iterable[Dot]) -> Dot:
-        """Returns the greatest of a record's last dots from which this node can count on, or (b"", 0) if there is none."""
+        """Returns the dot from which this node can count on, or (b"", 0) if it needs a new actor. `counters` has the last dot
+        of each actor in a record. Of several usable actors, the greatest is taken.
+        """
         found = b"", 0
         for dot in counters:
             is_own = dot[0].startswith(self.prefix) and dot[1] < COUNTER_MAX

@@ -29,9 +29,10 @@ def expiry_versions(record: bytes) -> list[Sibling]:
 
 
 def collection_origin(record: bytes, wall_ms: int) -> int:
-    """Returns the origin (types/or_set.py) to store with a new expiry, or 0 if the key has no collection or HyperLogLog.
+    """Returns the *origin* to store with a new expiry: a stamp that tells the key's present collection from earlier ones
+    (types/or_set.py). Returns 0 if the key has no collection or HyperLogLog.
 
-    Without it, the new expiry could postpone that of an earlier collection under the same key, and bring back its members.
+    Without the origin, the new expiry could postpone that of an earlier collection, and bring back its members.
     """
     indexed = as_indexed(record)
     living = records.unpack(head_of(record)).siblings if indexed is None else indexed.others
@@ -43,7 +44,7 @@ def collection_origin(record: bytes, wall_ms: int) -> int:
 
 
 def expired_siblings(record: bytes, wall_ms: int) -> list[Sibling]:
-    """Returns the values that have expired beside the one that decides what `GET` shows."""
+    """Returns the string values of the record that have expired, except the one that decides what `GET` shows."""
     living = records.unpack(record).siblings
     if len(living) < 2 or len(strings := [*filter(is_value, living)]) < 2:
         return []
@@ -56,7 +57,7 @@ def expired_siblings(record: bytes, wall_ms: int) -> list[Sibling]:
 
 
 def expiring_hash(record: bytes) -> IndexedCollection | None:
-    """Returns the record's hash, of any size, with an index if one of its fields has an expiry, and otherwise None."""
+    """Returns the record as an `IndexedCollection` if it is a hash, of any size, in which a field has an expiry. Else None."""
     record = records.state_of(record)
     if not record or record[FORM_AT] != ROWS or (type(record) is bytes and _OF_EXPIRING not in record):
         return None
@@ -65,7 +66,9 @@ def expiring_hash(record: bytes) -> IndexedCollection | None:
 
 
 def with_fields_at(state: IndexedCollection, wall_ms: int) -> IndexedCollection:
-    """Returns a copy of a hash for reading, whose fields expire as at `wall_ms`, whatever time a reader passes."""
+    """Returns a copy of a hash for reading, whose fields' expiries are always judged at `wall_ms`, and not at a reader's
+    time.
+    """
     same = indexed_collection.copy_of(state)
     same.fields_ms = wall_ms
     return same

@@ -1,6 +1,8 @@
 """When the fields of a hash expire, for the protocols that have to notice it: agreements (R7, R12) and key events (R13).
 
 Each function takes any record, and reads at most a few paths of the expiry index.
+
+The *agreed time* of a linearizable hash is the time up to which its owners agree that fields have expired.
 """
 
 from __future__ import annotations
@@ -56,8 +58,10 @@ def field_expires_between(record: bytes, after_ms: int, until_ms: int) -> bool:
 
 
 def revives_field(before: bytes, after: bytes, then_ms: int, now_ms: int) -> bool:
-    """Returns whether a change that began at `then_ms` and ends at `now_ms` would bring back a field that has expired meanwhile.
-    If many have, the call pauses for other work (B6).
+    """Returns whether the record `after` has a field that expired in `before` while the change ran, from `then_ms` to
+    `now_ms`.
+
+    If many fields have expired, the call pauses for other work (B6).
     """
     state = expiries.expiring_hash(before)
     if state is None or state.expiries is None:
@@ -72,13 +76,13 @@ def revives_field(before: bytes, after: bytes, then_ms: int, now_ms: int) -> boo
 
 
 def needs_agreement(state: bytes, certain_ms: int) -> bool:
-    """Returns whether a field of a linearizable hash expires after its agreed time, and no later than `certain_ms`."""
+    """Returns whether a linearizable hash has a field that has expired by `certain_ms`, but after the agreed time."""
     expiring = expiries.expiring_hash(state)
     return expiring is not None and field_expires_between(expiring, agreed_time(expiring.others), certain_ms)
 
 
 def with_agreed_time(state: bytes, certain_ms: int, dots: DotSource) -> bytes:
-    """Returns a linearizable hash after a write that ends all fields which expire by `certain_ms`.
+    """Returns a linearizable hash after a write that sets its agreed time to `certain_ms`.
 
     One member tombstone stores that time. No client has written it, so its stamp is only just above the others.
     """

@@ -11,8 +11,8 @@ from ringwise.core.data.record import EXCERPT, FORM_AT, GENERAL, PLAIN, head_of
 def is_hit(record: bytes, reply: object, of_absent_keys: Container[object], wall_ms: int) -> bool:
     """Returns whether a read command that has answered with `reply` has found its key.
 
-    For a collection, any reply that is not in `of_absent_keys` proves that. A look at the record would cost as much as the
-    command.
+    `of_absent_keys` has the replies that an absent key can give. For a collection, any other reply proves a hit, which saves
+    examining the record.
     """
     # hot path
     if record and (record[FORM_AT] in (PLAIN, EXCERPT) or (record[FORM_AT] != GENERAL and reply not in of_absent_keys)):

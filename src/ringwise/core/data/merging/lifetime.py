@@ -47,8 +47,8 @@ class Lifetime(NamedTuple):
 
     @property
     def look_ms(self) -> int:
-        """Returns when tombstone collection must first examine the record. For one that lingers, that is its expiry, so that the
-        key no longer counts in the number of keys.
+        """Returns when tombstone collection must first examine the record. That is `due_ms`, or the key's expiry if the
+        record stays long after it (`lingers`), so that the key stops being counted in time.
         """
         return min(self.ends_ms, self.due_ms) if self.lingers else self.due_ms
 
@@ -58,7 +58,9 @@ NO_RECORD = Lifetime(0, NEVER)
 
 
 def lifetime(record: bytes) -> Lifetime:
-    """Returns the record's lifetime in a few microseconds, unless the members of its collection end at different times."""
+    """Returns when the record's key ends, and when the record can be collected. That takes a few microseconds, unless the
+    members of a collection end at different times.
+    """
     if not record:
         return NO_RECORD
     form = record[FORM_AT]
@@ -142,8 +144,8 @@ def _has_members(indexed: IndexedCollection) -> bool:
 
 
 def _of_counter(siblings: Sequence[Sibling]) -> Lifetime | None:
-    """Returns the lifetime of a counter or a string. Returns None if it never shows a value, or has several, of which an older
-    one may outlive the newest.
+    """Returns the lifetime of a counter or a string. Returns None if the key never shows a value, or has several concurrent
+    values, because an older one may then outlive the newest.
     """
     if [each.content_type for each in siblings].count("") > 1:
         return None
@@ -155,9 +157,11 @@ def _of_counter(siblings: Sequence[Sibling]) -> Lifetime | None:
 
 
 def _of_small_collection(siblings: Sequence[Sibling], roles: set[str]) -> Lifetime | None:
-    """Returns the lifetime of a small collection whose versions have the content types `roles`, if it is evident.
+    """Returns the lifetime of a small collection whose versions have the content types `roles`, or None if it needs
+    `_by_trial`.
 
-    It is if the key has one type, all versions are later than any `DEL`, and no field has both a removal and another version.
+    This shortcut works if the key has one type, all versions are later than any `DEL`, and no field has both a removal and
+    another version.
     """
     entry = next((entry for entry, own in maps.ROLES.items() if roles <= own), None)
     tombstones = (
@@ -207,7 +211,9 @@ def _by_trial(record: bytes) -> Lifetime:
 
 
 def _at_expiries(record: bytes) -> Lifetime:
-    """Tests whether the key exists just before each of its expiries. Without a write, it can end at no other time."""
+    """Returns the record's lifetime, by testing whether the key exists just before each of its expiries. Without a write, a
+    key can end at no other time.
+    """
     living = versions.living_versions(record)
     expiries = sorted({each.expiry_ms for each in living} - {0})
     expiring = expiring_hash(record)

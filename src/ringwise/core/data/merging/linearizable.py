@@ -1,7 +1,10 @@
 """The *linearizable flag* of a record (V10): one dot in its context, which no version has.
 
 So it travels in every state, delta and stub, and no write or merge removes it. Only a step that the owners have agreed on adds
-it, and only tombstone collection takes it away (V8). A register of release 0.4.0 (register.py) counts as linearizable, too.
+it, and only tombstone collection takes it away (V8). A record without the flag is *ordinary*.
+
+The exception is a *register* (register.py), in which releases up to 0.4.0 kept a linearizable key, with its owner's Paxos
+promise and accepted ballot. It has no flag, and counts as linearizable, too.
 """
 
 from __future__ import annotations
@@ -69,34 +72,34 @@ def has_linearizable_flag(record: bytes) -> bool:
 
 
 def may_replace_base(record: bytes) -> bool:
-    """Returns whether an owner may store a peer's record as it is, if it has the record from which that was made.
+    """Returns whether a peer's `record` may simply overwrite the local record from which it was made, without a merge.
 
-    A register must be merged instead, because its promise belongs to the peer.
+    The result is False only for a register, because its promise belongs to the peer.
     """
     return record[_FORM] != _REGISTER  # hot path
 
 
 def needs_settling(record: bytes) -> bool:
-    """Returns whether the record says too little without an agreed step on its key (`LinearizableKeys.settle`).
+    """Returns whether the record is a register, which an agreed step still has to convert (`LinearizableKeys.settle`).
 
-    The key is then linearizable, but lacks the flag. Until that step, equal checksums prove no agreement, repair may leave the
-    owners different, and no owner may change the record alone.
+    Until that step, equal checksums prove no agreement, repair may leave the owners different, and no owner may change the
+    record alone.
     """
     return record[_FORM] == _REGISTER  # hot path
 
 
 def is_tentative(record: bytes) -> bool:
-    """Returns whether the record's state counts only if nearly all owners have it."""
+    """Returns whether the record is a register with a fast ballot, whose state counts only if nearly all owners have it."""
     return register.is_fast(register.decode(record).accepted)
 
 
 def hides_earlier_state(record: bytes) -> bool:
-    """Returns whether the record is tentative, and keeps an earlier state that comes back if its own does not count."""
+    """Returns whether the record is a register that keeps the key's earlier state, in case Paxos never chooses its new one."""
     return record[_FORM] == _REGISTER and bool(register.decode(record).base)  # hot path
 
 
 def as_ordinary(record: bytes) -> bytes:
-    """Returns the record as an ordinary one, unless its owner has accepted a linearizable change of the key."""
+    """Returns the state inside a register that has accepted no ballot yet. Any other record is returned unchanged."""
     content = register.decode(record)
     return content.state if content.accepted == NO_BALLOT else record
 
@@ -109,7 +112,7 @@ def is_evictable(record: bytes) -> bool:
 def after_eviction(record: bytes) -> bytes | None:
     """Returns what stays of a linearizable record when another owner has evicted its key (S7), or None if all of it stays.
 
-    Only a register can lose anything: an ordinary value beside its promise.
+    Only a register that has accepted no ballot changes: it loses its value, and keeps its promise.
     """
     if not (is_evictable(record) and records.state_of(record)):
         return None
@@ -160,7 +163,9 @@ def prevailing(a: bytes, b: bytes) -> bytes | None:
 
 
 def merge_registers(local: bytes, other: bytes, merge: Callable[[bytes, bytes], bytes], is_copy: bool = False) -> bytes:
-    """Does as `register.merge`, unless one record has the flag. That record has replaced the register, and is the result."""
+    """Merges two records of which at least one is a register (`register.merge`). If the other has the flag, it has replaced
+    the register, and is the result.
+    """
     for each in (local, merge_supplement(b"", other) if other[FORM_AT] == SUPPLEMENT else other):
         if each and each[FORM_AT] != EXCERPT and has_linearizable_flag(each):
             return each

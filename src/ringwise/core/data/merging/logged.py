@@ -1,4 +1,7 @@
-"""What an entry of the commit log makes of its key's record, in the forms of all releases (S2)."""
+"""What an entry of the commit log makes of its key's record, in the forms of all releases (S2).
+
+A *register* is the record of a linearizable key up to release 0.4.0 (register.py).
+"""
 
 from __future__ import annotations
 
@@ -14,9 +17,10 @@ def needs_record(base: bytes, entry: bytes) -> bool:
 
 
 def replayed(present: bytes, base: bytes, entry: bytes) -> bytes | None:
-    """Returns the record that an entry leaves of `present`, or None if a flush or a purge was faster than the log.
+    """Applies a log entry to the key's record `present`, and returns the new record. The entry must not be a patch.
 
-    The entry replaces its base, and is merged with any other record. It must not be a patch.
+    The entry replaces a record with the checksum `base`, and is merged with any other. The result is None if the entry
+    changes a register, and a flush or a purge has already taken the stored record past it.
     """
     if register.is_change(entry):
         after = changed_register(present, entry)
@@ -28,7 +32,7 @@ def replayed(present: bytes, base: bytes, entry: bytes) -> bytes | None:
 
 
 def changed_register(present: bytes, entry: bytes) -> bytes | None:
-    """Applies a logged change of a register. Returns None if the change was made from another record."""
+    """Returns the register `present` after a logged change, or None if the change was made from another record."""
     change = register.decode_change(entry)
     state = state_of(present)
     if patches.is_patch(change.delta):

@@ -1,4 +1,6 @@
-"""The join of a node's record and the mirror of another owner's, in chunks that each change only some pages (V4).
+"""Merges a node's record with a *mirror*, its copy of another owner's record, in chunks that each change only some pages (V4).
+
+Here a *chunk* is a function that takes the result so far, and returns the next result.
 
     two collections that live on       the chunks join the members that differ
     one, and anything else             the chunks take away the members that the other record has ended, unless nearly all or
@@ -92,7 +94,9 @@ def missed_deltas(mirror: bytes, local: bytes) -> list[bytes] | None:
 
 
 def chunks_of_join(mirror: bytes, local: bytes) -> Iterator[CollectionChunk]:
-    """Yields the chunks that merge `local` into `mirror`. The first one takes `mirror`. All of this may read pages."""
+    """Yields the chunks that merge `local` into `mirror`. The caller passes `mirror` to the first chunk. Both this generator
+    and the chunks may read pages.
+    """
     if (missed := missed_deltas(mirror, local)) is not None:
         for at in range(0, len(missed), CHUNK_DELTAS):
             yield partial(after_deltas, missed[at : at + CHUNK_DELTAS])
@@ -131,7 +135,8 @@ def _chunks_by_sifting(mirror: bytes, local: bytes) -> Iterator[CollectionChunk]
 
 
 def chunks_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int) -> Iterator[CollectionChunk]:
-    """Yields the chunks of a purge, if one is needed. It counts as a write of the new `actor`, so other owners notice it.
+    """Yields the chunks that purge `state`, or none if it needs no purge. The purge counts as a write of the new `actor`, so
+    that other owners notice it.
 
     `wall_ms` must be 0 unless `state` has the changes of all owners. With 0, only the members that a `DEL` has deleted go.
     """
@@ -199,12 +204,12 @@ def _dots_to_keep(record: bytes) -> Container[Dot]:
 
 
 def _instead(state: bytes, _result: bytes) -> bytes:
-    """As a chunk, makes the next chunks go on from `state`."""
+    """Returns `state`. This chunk discards the result so far, so that the next chunks go on from `state`."""
     return state
 
 
 def _changed(added: list[Sibling], lost: set[Sibling], head: StateHead, result: bytes) -> bytes:
-    """As a chunk, adds and removes some versions, and gives the result the context in `head`."""
+    """Returns `result` with the versions `added`, without the versions `lost`, and with the context in `head`."""
     return with_versions(as_indexed(result) or records.unpack(result), added, lost, head)
 
 
@@ -217,8 +222,8 @@ def after_deltas(missed: Sequence[bytes], result: bytes) -> bytes:
 def _joined(
     mirror: IndexedCollection, local: IndexedCollection, both: Sequence[list[Sibling]], is_last: bool, result: bytes
 ) -> bytes:
-    """As a chunk, merges some versions of `mirror` and of `local`, which `both` has as two lists. The last chunk also merges the
-    contexts of the two.
+    """Returns `result` with some members merged. `both` has two lists: their versions in `mirror`, and in `local`. With
+    `is_last`, the contexts of the two records are merged, too.
     """
     joined = versions.merge_states(mirror.with_siblings(both[0]), local.with_siblings(both[1]))
     before = set(both[0])

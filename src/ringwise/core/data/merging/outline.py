@@ -44,9 +44,9 @@ def outline(record: bytes, wall_ms: int) -> bytes:
 
 
 def _placeholder(record: IndexedCollection, body: IndexedCollection, wall_ms: int) -> list[Sibling]:
-    """Returns the versions that stand for all members of `body`, which has one type of `record`, if it shows any.
+    """Returns the placeholder for the members of `body`, the part of `record` with one type, or [] if it shows no member.
 
-    The first is a dummy member. If all fields of a hash expire, a second version has the last of their expiries.
+    The placeholder is a dummy member. If all fields of a hash expire, a second version has the last of their expiries.
     """
     # If all members have expired, so has the placeholder. A reader may judge that by another clock.
     has_expired = expired_stamp(record.others, wall_ms) > max(record.totals.stamp, record.totals.newest_cut)

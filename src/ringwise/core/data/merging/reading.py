@@ -220,9 +220,10 @@ def fields_in(kind: maps.Kind, record: bytes, wall_ms: int) -> maps.Fields:
 
 
 def beside_members(record: bytes) -> list[Sibling]:
-    """Returns the versions among which a write of another type, such as `SET` on a hash, chooses those that it replaces.
+    """Returns the record's versions, with one placeholder for all members of each type of a large collection, so no page is
+    read.
 
-    In a large collection, one placeholder stands for all members of each type, so that no page is read.
+    A write of another type, such as `SET` on a hash, chooses among these the versions that it replaces.
     """
     indexed = as_indexed(record)
     return records.unpack(record).siblings if indexed is None else ended_members.beside_members(indexed)

@@ -123,10 +123,11 @@ def ordinary_state(record: bytes) -> bytes:
 
 
 def without_dead_state(record: bytes, stamp: int) -> bytes | None:
-    """Returns what one round of tombstone collection (V8) leaves of a register: first its promise, and then b"".
+    """Returns what one round of tombstone collection (V8) leaves of a register. The first round leaves only the promise, and
+    the second b"".
 
-    Returns None if the register has to stay, because it has a base, or because its promise is later than `stamp`. The
-    proposer may still use such a ballot.
+    Returns None if the register has to stay: it has a base, or has promised a ballot after `stamp`, which may still be in
+    use.
     """
     register = decode(record)
     if register.base or stamp_of(register.promised) > stamp:

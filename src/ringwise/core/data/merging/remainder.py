@@ -87,7 +87,9 @@ class DeadState(Struct, frozen=True):
 
 
 def may_have_remainder(record: bytes) -> bool:
-    """Returns whether an owner may replace the record alone. It may not if the record is partial, or needs settling."""
+    """Returns whether an owner may replace the record by its remainder without asking the others. It may not if the record is
+    only a part of the key's state, or is a linearizable record of an old release (`needs_settling`).
+    """
     return not (needs_settling(record) or versions.is_partial(record))
 
 

@@ -35,7 +35,9 @@ def is_replaced(record: bytes, state: bytes) -> bool:
 
 
 def is_hidden(record: bytes, state: bytes) -> bool:
-    """Returns whether the written value is still in `state`, but a newer version hides it. A register hides nothing."""
+    """Returns whether the written value is still in `state`, but a newer version hides it. The result is False if `state` is
+    a linearizable record of an old release (register.py).
+    """
     if not state or state[FORM_AT] == REGISTER:
         return False
     return not is_replaced(record, state) and shadowing_stamp(state, record) > 0

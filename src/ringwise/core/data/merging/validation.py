@@ -61,7 +61,11 @@ def check_record(record: bytes) -> int:
 
 
 def check_head(record: bytes) -> int:
-    """Does as `check_record` for a decoded head, whose members are checked with their pages."""
+    """Checks the decoded head of a large collection, and returns its greatest stamp. Raises RecordDamaged as `check_record`
+    does.
+
+    The members are checked separately, with their pages.
+    """
     collection = collection_in(record)
     assert collection is not None
     without_members = records.encode(collection.without_rows())

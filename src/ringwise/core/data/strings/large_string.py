@@ -117,7 +117,9 @@ def to_keep_value(record: bytes) -> tuple[bytes, Pages] | None:
 
 
 def with_head(record: bytes, head: bytes, pages: Pages) -> bytes:
-    """Returns a long string after a change of only its head, such as a new expiry. After a deletion, that is `head` alone."""
+    """Returns the long string `record` with a new `head`, such as one with another expiry, and the same `pages`. If `head`
+    has a tombstone, the result is `head` alone.
+    """
     if any(each.tombstone for each in records.unpack(head).siblings):
         return head
     last = record.last if isinstance(record, LargeString) else None

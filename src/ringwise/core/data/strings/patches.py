@@ -62,9 +62,10 @@ def for_reader(record: LargeString, checksum: bytes, reader: Progress) -> bytes:
 
 
 def expanded(record: bytes, answer: bytes) -> bytes:
-    """Returns the whole record for which an owner's `answer` stands, which may be a patch of the reader's `record`.
+    """Returns the whole record for an owner's `answer` to a read. If the answer is a patch, it is applied to the reader's
+    `record`.
 
-    If that has all writes of the owner already, it is the result. Raises RecordDamaged if the patch does not fit.
+    A `record` that has all writes of the patch already is returned unchanged. Raises RecordDamaged if the patch does not fit.
     """
     if not is_patch(answer):
         return answer
@@ -95,7 +96,7 @@ def applied(record: bytes, patch: bytes) -> LargeString | None:
 
 
 def rebuilt(record: bytes, patch: bytes) -> bytes:
-    """Returns the record to which a patch leads, or b"" if it cannot be made.
+    """Returns the record to which a patch leads, even if `record` is not the patch's base, or b"" if that fails.
 
     It tries the edits on each value in `record`, and on the empty string. So it works while the original value is a sibling.
     """

@@ -63,7 +63,7 @@ def set_in(record: bytes, wall_ms: int) -> Operand | None:
 
 
 def any_set_in(record: bytes, wall_ms: int) -> Operand | None:
-    """Does as `set_in`, and also takes a sorted set."""
+    """Returns the set or sorted set in a record as an operand. An absent key gives an empty set, and another type None."""
     if (operand := set_in(record, wall_ms)) is not None:
         return operand
     scores = reading.scores(record, wall_ms)
@@ -91,9 +91,11 @@ def union(operands: Sequence[Operand], aggregate: Aggregate) -> Combination:
 
 
 def intersection(operands: Sequence[Operand], aggregate: Aggregate) -> Combination:
-    """Returns a candidate for each member of the smallest operand.
+    """Returns the intersection lazily: each member of the smallest operand with its combined score, or with None if another
+    operand lacks it.
 
-    As in Redis, an infinite score with the weight 0 counts as 0 in that operand, and in any other resets the sum so far to 0.
+    As in Redis, an infinite score with the weight 0 counts as 0 in the smallest operand, and in any other resets the sum to
+    0.
     """
     least, *others = sorted(operands, key=lambda each: (each.is_excerpt, len(each.members)))
 

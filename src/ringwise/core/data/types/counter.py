@@ -76,7 +76,9 @@ def is_value(sibling: Sibling) -> bool:
 
 
 def session_actor(session: bytes) -> bytes:
-    """Returns the actor of a client's session. It is one of its own, because the client numbers its increments itself."""
+    """Returns the actor under which a client's session writes. It is no node's actor, because the client numbers its
+    increments itself.
+    """
     return SESSION_PREFIX + blake2b(session, digest_size=ACTOR_BYTES - len(SESSION_PREFIX)).digest()
 
 
@@ -93,8 +95,8 @@ def newest_of(siblings: Iterable[Sibling]) -> Sibling | None:
 def base_of(siblings: Sequence[Sibling]) -> Sibling | None:
     """Returns the string value or tombstone that decides what `GET` shows (V6), or None if there is none.
 
-    That is the newest, unless it YIELDS to an older value that lives longer. A later `EXPIRE` applies to both, so it does not
-    change the choice. Neither does the time: without a write, the value of a key can only end.
+    That is the newest one. But if the newest has the flag YIELDS, an older value that expires later wins. The choice depends
+    neither on a later `EXPIRE`, which applies to both, nor on the time.
     """
     values = sorted(filter(is_value, _without_extended_remainders(siblings)), key=age_key)
     base = last = values.pop() if values else None
@@ -107,7 +109,7 @@ def base_of(siblings: Sequence[Sibling]) -> Sibling | None:
 
 
 def as_shown(version: Sibling, expiry_ms: int) -> Sibling:
-    """Returns a value as clients see it: with the expiry that applies to it, and only with their own flags."""
+    """Returns a version as clients see it: with the expiry `expiry_ms`, and without the internal flag YIELDS."""
     if version.expiry_ms == expiry_ms and version.flags < YIELDS:
         return version
     return structs.replace(version, expiry_ms=expiry_ms, flags=version.flags & ~YIELDS)
@@ -128,7 +130,8 @@ def register_of(siblings: Sequence[Sibling]) -> Sibling | None:
 
 
 def _without_extended_remainders(siblings: Sequence[Sibling]) -> Sequence[Sibling]:
-    """Returns the siblings without the remainders (V12) whose expiry a later `EXPIRE` or `PERSIST` has changed.
+    """Returns the siblings without the tombstones of expired values (V12) whose expiry a later `EXPIRE` or `PERSIST` has
+    changed.
 
     That command cannot have seen the expired value. So it was meant for an older, concurrent one, which must no longer be
     hidden.
@@ -169,7 +172,10 @@ def deleted_stamp(siblings: Iterable[Sibling]) -> int:
 
 
 def cut_of_value(version: Sibling) -> int:
-    """Returns the cut that a value or a tombstone sets for the fields of a hash or sorted set under the same key (or_map.py)."""
+    """Returns the stamp before which a value or a tombstone voids the increments of a hash or sorted set under the same key.
+
+    That is the version's own stamp, unless it is a `DEL` that found nothing, which keeps the earlier cut (or_map.py).
+    """
     return cut_in(version.value) or 0 if found_nothing(version) else version.stamp
 
 

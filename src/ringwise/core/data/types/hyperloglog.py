@@ -245,7 +245,7 @@ def _spread(runs: dict[int, int]) -> bytes:
 
 
 def _packed(registers: bytes) -> bytes:
-    """Packs registers into six bits each. Redis has the opposite order of base64, so input and output are reversed."""
+    """Packs registers into six bits each, with the base64 decoder. Input and output are reversed, to get Redis's bit order."""
     return a2b_base64(registers[::-1].translate(_FROM_RUN))[::-1]
 
 

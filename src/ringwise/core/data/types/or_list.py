@@ -70,10 +70,11 @@ class Elements:
         others: Sequence[Sibling],
         fields: Fields | None = None,
     ) -> None:
-        """`has_concurrent` says that a row may have several entries. `others` are the key's versions that are no entries.
+        """Makes a view of the list in `rows`. `has_concurrent` says that a row may have several entries.
 
-        `fields` is a slower view of the same list, which handles deletions and expiries of the key. Without it, `others` may
-        have only empty member tombstones, and expiries that have not passed.
+        `others` are the key's versions that are no entries. `fields` is a slower view of the same list, which handles
+        deletions and expiries of the key. Without `fields`, `others` may have only empty member tombstones, and expiries that
+        have not passed.
         """
         self._rows = rows
         self.size = rows.size
@@ -111,7 +112,9 @@ class Elements:
 
     @classmethod
     def _by_fields(cls, record: bytes, wall_ms: int) -> Self | None:
-        """Does as `of` by reading the list as a hash. That is slower, but handles expiries, deletions and concurrent versions."""
+        """Returns the list in a record by reading it as a hash, or None if the key has another type. This slow path of `of`
+        handles expiries, deletions and concurrent versions.
+        """
         if not reading.allows_type(cls.kind.entry, record, wall_ms):
             return None
         fields = reading.fields_in(cls.kind, record, wall_ms)
@@ -249,12 +252,12 @@ def stamp_in(sort_key: SortKey) -> int:
 
 
 def bounds_of_stores(stamp: int) -> tuple[SortKey, SortKey]:
-    """Returns the sort keys between which the elements lie that were stored with this stamp."""
+    """Returns the lower and upper bound of the sort keys of a list that was written as a whole with this stamp."""
     return STORED + stamp.to_bytes(8), STORED + min(stamp + 1, 2**64 - 1).to_bytes(8)
 
 
 def bounds_of_pushes(stamp: int) -> tuple[SortKey, SortKey]:
-    """Returns the sort keys between which the elements lie that were pushed before this stamp."""
+    """Returns the lower and upper bound of the sort keys of all elements that were pushed before this stamp."""
     return (_MIDDLE - stamp).to_bytes(_PATH_BYTES), (_MIDDLE + stamp).to_bytes(_PATH_BYTES)
 
 
@@ -273,7 +276,10 @@ def inside(lower: Sibling, upper: Sibling, tag: bytes) -> SortKey:
 
 
 def is_sort_key(sort_key: bytes, flags: int) -> bool:
-    """Returns whether a node can have made this sort key, and it leaves room on both sides. It may be long only with `flags`."""
+    """Returns whether a node can have made this sort key, and it leaves room for pushes at both ends of the list.
+
+    It may be longer than usual only if its entry has `flags`, as after `LINSERT` or a copy.
+    """
     is_far = abs(_path(sort_key, _PATH_BYTES) - _MIDDLE) > _MIDDLE // 2
     longer = len(sort_key) - _PATH_BYTES - _TAG_BYTES
     return (longer >= 0 if flags else not longer) and sort_key[-1] != 0 and not is_far

@@ -176,7 +176,9 @@ def score_in_row(versions: Sequence[Sibling]) -> float | None:
 
 
 def plain_scores(siblings: Sequence[Sibling], wall_ms: int) -> dict[bytes, float] | None:
-    """Returns the scores by member if each member has just one entry, and the key no deletion or passed expiry. Else None."""
+    """Returns the score of each member of a sorted set, as a fast path. Returns None unless each member has just one entry,
+    and the key has no deletion and no passed expiry.
+    """
     # hot path
     role = SORTED.entry
     found = {
@@ -415,7 +417,9 @@ class Fields(Members):
 
     @classmethod
     def of_rows(cls, rows: FieldRows, wall_ms: int) -> Self | None:  # type: ignore[override]  # of rows with a kind
-        """Does as `Members.of_rows`, and also returns None if the key's cut may void some contributions."""
+        """Returns a view of a large collection without reading its fields. Returns None if a deletion or an expiry of the key
+        may have voided some fields or contributions, or if the key also has another type.
+        """
         fields = super().of_rows(rows, wall_ms)
         if fields is None or (fields.cut and rows.totals.baseless and fields.cut > rows.totals.oldest_cut):
             return None
@@ -463,9 +467,10 @@ class Fields(Members):
         return None if rows is None or rows.expiries is None else (rows.expiries, rows.count_expired(self._wall_ms))
 
     def few_names(self, wanted: float = inf) -> list[bytes] | None:
-        """Returns the names of a large collection's existing fields in their stored order. Other work may run meanwhile (B6).
+        """Returns the names of the existing fields of a large collection in which many are absent, in their stored order.
 
-        Returns None if they take too much memory, or if a scan for `wanted` fields that skips the absent ones is cheaper.
+        Returns None if the names take too much memory, or if it is cheaper to scan for `wanted` fields and skip the absent
+        ones. Other work may run during the call (B6).
         """
         rows = self._rows
         if rows is None or not (rows.totals.last_expiry_ms or rows.removed):

@@ -11,7 +11,8 @@ does not fall. Hashes and sorted sets also keep a cut in it (or_map.py). A write
 its stamp in a member tombstone, behind the cut, so that earlier members which arrive later stay deleted. In a linearizable
 hash, a third number follows: the time up to which its owners agree that fields have expired (R7).
 
-When a register has passed (core/data/types/counter.py), members with earlier stamps have expired. The next `SADD` covers them.
+A *register* is the version that `EXPIRE` or `PERSIST` writes (core/data/types/counter.py). When its time has passed, members
+with earlier stamps have expired, and the next `SADD` covers them.
 The flags of a register are its *origin*: the stamp of the last write before the first EXPIRE of its collection. A newer register
 *overrules* one that ends after its origin. So a concurrent PERSIST keeps the members, but the expiry of a later collection with
 the same name brings none back.
@@ -154,7 +155,9 @@ class Members:
         return [(MEMBER_TOMBSTONE, value)], tombstones
 
     def expiries(self) -> list[Sibling]:
-        """Returns the registers that are still in force. One that has passed may go only together with its expired members."""
+        """Returns the key's expiries that are still in force. One that has passed is left out, because it may be removed only
+        together with its expired members.
+        """
         return [each for each in self.registers if each not in self.obsolete]
 
     def exists(self) -> bool:
@@ -162,7 +165,7 @@ class Members:
 
 
 def obsolete_registers(registers: Sequence[Sibling], exists: bool, wall_ms: int) -> list[Sibling]:
-    """Returns the registers that the next write should remove: those that have passed, or all if no collection `exists`."""
+    """Returns the expiries that the next write should remove: those that have passed, or all if no collection `exists`."""
     return [each for each in registers if not exists or has_expired(each.expiry_ms, wall_ms)]
 
 
@@ -176,7 +179,9 @@ def expired_stamp(siblings: Sequence[Sibling], wall_ms: int) -> int:
 
 
 def is_overruled(register: Sibling, siblings: Sequence[Sibling]) -> bool:
-    """Returns whether a newer register overrules this one. Those of releases up to 0.6.0 have no origin, and overrule none."""
+    """Returns whether the expiry `register` no longer counts, because a later `EXPIRE` or `PERSIST` of the same collection is
+    among the siblings. An expiry that release 0.6.0 or an earlier one has written has no origin, and so cancels no other.
+    """
     for each in siblings:
         if (
             each.content_type == EXPIRY

@@ -6,6 +6,8 @@ has another epoch than its cursor.
 
     side A   1  2  5  6      group: up to 6, of those that A has seen
     side B   1  3  4  6'     then the group delivers 3, 4 and 6'
+
+`wanted` is a string that says what a blocked client waits for: entries after an id (`XREAD`), or entries for a group.
 """
 
 from __future__ import annotations
@@ -168,7 +170,10 @@ class Stream(Elements):
         return found if consumer is None else (each for each in found if each.value[at:] == consumer)
 
     def _pending_with(self, section: bytes, ids: list[Id]) -> Iterator[Sibling]:
-        """Yields the rows for `ids`, which must ascend, and be pending in the group whose rows begin with `section`."""
+        """Yields the rows of a group's pending entries with these `ids`. `section` is the prefix of the group's pending rows.
+
+        The ids must ascend, and all be pending.
+        """
         following: Iterator[Sibling] = iter(())
         for id_ in ids:
             if (row := next(following, None)) is None or not row.value.startswith(section + id_):
@@ -218,7 +223,7 @@ class Stream(Elements):
         return xxh3_64_digest(epoch + records.pack(sorted(missing))) if missing else epoch
 
     def _holds(self, cursor: Cursor) -> bool:
-        """Returns whether the cursor is known to have passed all entries up to its id.
+        """Returns whether it is certain that the cursor has left out no entry up to its id.
 
         An equal epoch is not enough, because a cursor may reach this node before a write that changes the epoch.
         """
@@ -240,7 +245,7 @@ class Stream(Elements):
 
 
 def _left_out(entries: Iterable[Sibling], last: Id, seen: Progress) -> Iterator[Sibling]:
-    """Returns the entries that lie above the id `last`, or that arrived too late to be in `seen`."""
+    """Returns the entries that a cursor has not delivered: those above its id `last`, and those whose dots it has not `seen`."""
     vector = seen.vector
     cloud = seen.cloud
     return (
@@ -280,7 +285,7 @@ def wanted_by(group: bytes) -> str:
 
 
 def is_for_all(wanted: str) -> bool:
-    """Returns whether an `XREAD` waits for `wanted`. It consumes nothing, so one new entry serves all such clients."""
+    """Returns whether `wanted` comes from a blocked `XREAD`. That consumes nothing, so one new entry serves all such clients."""
     return wanted.startswith(_AFTER)
 
 

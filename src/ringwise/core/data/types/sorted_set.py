@@ -174,8 +174,10 @@ class Range(msgspec.Struct, frozen=True):
         return _count_below(all_, lowest, without_lowest), _count_below(all_, highest, not without_highest)
 
     def _between_bytes(self, all_: Ranked) -> Iterator[tuple[bytes, float | None]]:
-        """Yields the candidates of a range by bytes in a set with different scores, for which Redis promises no result. Those
-        between the limits are selected, in the order of their scores.
+        """Yields (member, score) for a range by bytes, in the order of the scores, with None as the score of an unselected
+        member.
+
+        This serves a set whose scores differ, for which Redis promises no result.
         """
         lower = _bytes_limit(self.start)
         upper = _bytes_limit(self.stop)

@@ -155,7 +155,7 @@ def group_name(group: bytes) -> bytes:
 
 
 def groups_of(values: Iterable[bytes]) -> list[bytes]:
-    """Returns the sorted names of the groups to which the groups, consumers and pending entries among `values` belong."""
+    """Returns the sorted field names of the consumer groups that `values` mention, in a `Group`, a `Consumer` or a `Pending`."""
     return sorted({GROUPS + each[GROUP_HASH] + bytes(16) for each in values if each < ENTRIES})
 
 
@@ -174,7 +174,7 @@ def start_by_consumer(group: bytes, consumer: bytes | None = None) -> bytes:
 
 
 def with_time(value: bytes, now_ms: int) -> bytes:
-    """Returns a pending entry as if it was delivered at `now_ms`, or a consumer as if it was seen then, and never active."""
+    """Returns an encoded pending entry with `now_ms` as its delivery time, or a consumer as last seen then and never active."""
     if value.startswith(CONSUMERS):
         return value[: PAYLOAD.start] + msgpack.encode(Consumer(consumer_in(value).name, now_ms))
     return value[: PAYLOAD.start] + _pending.pack(now_ms, Pending.of(value).deliveries) + value[CONSUMER_AT:]
