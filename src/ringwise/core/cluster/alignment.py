@@ -22,8 +22,9 @@ _DIGITS = 9  # Boundaries are rounded to so many digits, so that errors of float
 
 
 class Alignment:
-    """Stands between the members of a data centre and the planner, which sees only `machines`: one stand-in member for each
-    machine, with the id of its first process and the weight of all.
+    """Translates between the members of a data centre and its machines, for which the planner chooses the owners.
+
+    The list `machines` has a *stand-in* member for each machine, with the id of its first process and the weight of all.
     """
 
     def __init__(self, members: Sequence[Member]) -> None:

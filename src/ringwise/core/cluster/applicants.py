@@ -51,8 +51,8 @@ class Applicants:
         return True
 
     def check(self, document: Document, member: Member, asking: Iterable[Applicant], now_ms: float) -> None:
-        """Raises ChangeRefused if the new node's data centre does not count. Those that are `asking`
-        now count as applicants, too.
+        """Raises ChangeRefused if the data centre of the new `member` does not count yet. Besides the known applicants, it
+        considers the nodes that are `asking` now.
         """
         waiting = self._by_datacenter(document, now_ms, asking).get(member.dc, [])
         if reason := _why_waiting(document, member.dc, waiting):

@@ -90,7 +90,9 @@ class Bucket:
         self.apply_rules(rules, default)
 
     def apply_rules(self, rules: BucketRules, default: Level = QUORUM) -> None:
-        """Takes over new rules and the cluster's `default` level, and calls the watchers if either level has changed."""
+        """Takes over new rules and the cluster's `default` level. Calls `watchers` if that default or the bucket's level
+        changes.
+        """
         incarnation = BucketIncarnation(rules.number, rules.incarnation)
         self.rules = rules
         self.label = rules.label
@@ -134,16 +136,16 @@ class Bucket:
         return not (level is QUORUM or level.is_default or level.has_majority(self.copies))
 
     def agreed(self, level: Level) -> Level:
-        """Returns the level of a step that cannot merge: `level`, raised to a strict majority unless
-        availability was chosen (R23).
+        """Returns the consistency level for a step whose changes cannot merge. A sloppy `level` is raised to a majority
+        without fallback nodes, unless availability was chosen (R23).
         """
         if not level.sloppy or self.prefers_availability(level):
             return level
         return RAISED_DEFAULT if level.is_default else RAISED_QUORUM
 
     def conditional(self, level: Level) -> Level:
-        """Returns the level of a conditional command such as SET NX. With ordered conditions, it needs
-        no Paxos, and keeps `level`.
+        """Returns the consistency level for a conditional command such as SET NX: `level` if the bucket has ordered
+        conditions, and otherwise the linearizable level.
         """
         return level if self.rules.conditions == "ordered" else LINEARIZABLE
 
@@ -202,8 +204,8 @@ class BucketCatalog:
         return void, new
 
     def tell_watchers(self) -> None:
-        """Calls the watchers of all buckets, even dropped ones, because the rights of a user or the
-        room in a bucket have changed.
+        """Calls the `watchers` callbacks of all buckets, even of dropped ones. Call it when the rights of a user change, or
+        when a bucket becomes full or has room again.
         """
         for watcher in list(chain(self._of_dropped, *(bucket.watchers for bucket in self))):
             watcher()
@@ -251,5 +253,5 @@ def context_key(number: int, key: bytes) -> bytes:
 
 
 def code_of(row_key: bytes) -> int:
-    """Returns the `Bucket.code` of a row key's bucket."""
+    """Returns the `Bucket.code` of a row key's bucket: the bucket's number, shifted left by CODE_SHIFT bits."""
     return int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big") << CODE_SHIFT

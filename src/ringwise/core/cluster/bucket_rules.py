@@ -128,7 +128,9 @@ def create(document: Document, name: str, settings: Settings, waiting: Collectio
 
 
 def _new_rules(rules: BucketRules, settings: Settings) -> BucketRules:
-    """Applies the settings like `with_settings`, but first the defaults that come with another engine or with `grouped`."""
+    """Returns the rules with these settings applied. If the settings change the engine or make the bucket grouped, the
+    defaults for that kind of bucket are applied first.
+    """
     if settings.grouped and not is_grouped(rules.number):
         rules = structs.replace(rules, conditions="ordered", r=rules.r or STRONG.name, w=rules.w or STRONG.name)
     engine = settings.engine if settings.engine in ENGINES else rules.engine
@@ -234,10 +236,9 @@ def _with_other_copies(document: Document, rules: BucketRules, changed: BucketRu
 
 
 def _check_datacenters(document: Document, n: Copies | None, waiting: Collection[str], before: Copies | None) -> None:
-    """Raises ChangeRefused if `n` names a data centre that has neither members nor `waiting` nodes.
+    """Raises ChangeRefused if `n` names a data centre that has no members, unless its nodes are `waiting` to join.
 
-    Nodes that wait may never join. So `n` must then leave the members as many copies as they had `before`, or one if the bucket
-    is new.
+    They may never join, so `n` must also keep as many copies on the members as the N `before` did, or one for a new bucket.
     """
     if not isinstance(n, dict):
         return

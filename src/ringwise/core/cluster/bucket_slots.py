@@ -54,7 +54,7 @@ def slot_of_row(row_key: bytes) -> int:
 
 
 def slots_of_rows(row_keys: list[bytes]) -> list[int]:
-    """Returns the slots of some row keys of one bucket. Each must end with the client's key, which those of hints do not."""
+    """Returns the slot of each row key. All must belong to one bucket, and none may be the row key of a hint."""
     # hot path
     if row_keys[0][0] >= _OWN_BUCKETS:
         return list(map(slot_of_row, row_keys))

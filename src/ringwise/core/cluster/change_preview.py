@@ -29,7 +29,7 @@ class RequestedChange(NamedTuple):
 
 
 class Preview(NamedTuple):
-    """What a change would move."""
+    """A description of what a proposed change of the members would move."""
 
     moves: Counter[tuple[str, str]]  # slots by (earlier owner, new owner); the first is "" for an additional copy
     members: list[Member]  # after the change
@@ -90,7 +90,9 @@ def preview_regrouping(document: Document) -> Preview:
 
 
 def _compare(document: Document, changed: Document, after: Owners) -> Preview:
-    """Compares the present owners with those `after` a change. `changed` has the members after the change."""
+    """Returns the preview of a change, by comparing the present owners with the owners `after` it. `changed` is the document
+    with the new members.
+    """
     present, members = ([member for member in each.members if member.weight] for each in (document, changed))
     before = document.owners()
     names = {member.id: member.name for member in changed.members}
@@ -116,7 +118,7 @@ def _compare(document: Document, changed: Document, after: Owners) -> Preview:
 
 
 def _new_member(document: Document, number: int) -> Member:
-    """Returns an imaginary member in the smallest rack. It has a host of its own, unless all members share one."""
+    """Makes up a member for the preview of a join, in the smallest rack. It has its own host, unless all members share one."""
     members = document.members
     racks = Counter((member.dc, member.rack) for member in members)
     dc, rack = min(racks, key=lambda each: (racks[each], each))

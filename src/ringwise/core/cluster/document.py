@@ -109,7 +109,7 @@ class BucketRules(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def is_numbered(self) -> bool:
-        """Returns whether clients know the bucket by a number from 0 to 15. If it has got slots of its own, `name` has that."""
+        """Returns whether clients know the bucket by a number from 0 to 15, and not by a name."""
         return self.label.isdigit()
 
     @property
@@ -118,7 +118,9 @@ class BucketRules(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Route(NamedTuple):
-    """The way of a slot through lists of owners (T4). A *move* takes the slot from one list to the next."""
+    """The preference lists through which a slot passes on its way to its planned owners (T4). A *move* takes the slot from
+    one list to the next.
+    """
 
     lists: tuple[PreferenceList, ...]  # the present one, and then those that follow one after another
     phase: int = PLANNED  # of the next move
@@ -131,14 +133,14 @@ class Route(NamedTuple):
 
 
 class PackedRoute(msgspec.Struct, array_like=True, frozen=True):
-    """The route of slots that move."""
+    """A `Route` as the document stores it, with an index in place of each preference list."""
 
     lists: list[int]  # indexes into `Table.lists`
     phase: int
 
 
 class Table(msgspec.Struct, array_like=True, frozen=True):
-    """The owners of each slot. Few lists and routes differ, so each is stored once."""
+    """The owners of each slot, as the document stores them. Slots with equal owners refer to one stored list or route."""
 
     lists: list[bytes]  # preference lists: u16 indexes into the document's members
     slots: bytes  # for each slot the u16 index of its list; the numbers behind the last list are those of routes
@@ -261,7 +263,9 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         return document
 
     def successor(self, **changes: Any) -> Document:
-        """Returns a copy with the next epoch and these changes. Unless they set the format, it is at least FORMAT_BEFORE."""
+        """Returns the next document: a copy with the next epoch and with `changes` applied to its fields. A format below
+        FORMAT_BEFORE is raised to that, unless `changes` sets the format.
+        """
         changes.setdefault("format", max(self.format, FORMAT_BEFORE))
         return msgspec.structs.replace(self, epoch=self.epoch + 1, **changes)
 
@@ -285,7 +289,7 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
 
     @cached_property
     def present_datacenters(self) -> set[str]:
-        """Returns `datacenters`, without those whose members have all been removed."""
+        """Returns the names of the data centres that have at least one member which has not been removed."""
         return {member.dc for member in self.members if member.id not in self.former_ids}
 
     @cached_property
@@ -335,8 +339,8 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
 
     @cached_property
     def routes(self) -> tuple[Route, ...]:
-        """Returns the routes to which `numbers` refers: first one without moves for each of the
-        `lists`, then those with moves.
+        """Returns the distinct routes of all slots: first a route without moves for each of the `lists`, then those with
+        moves.
         """
         lists = self.lists()
         moving = [Route(tuple(map(lists.__getitem__, each.lists)), each.phase) for each in self.table.routes]

@@ -163,7 +163,7 @@ def next_incarnation(rules: BucketRules) -> BucketRules:
 
 
 def with_rules(document: Document, changed: Sequence[BucketRules]) -> Document:
-    """Adds the rules of some buckets, in the place of any with the same numbers."""
+    """Returns the next document, in which the `changed` rules are added, or replace those of the same bucket."""
     rules = {each.number: each for each in (*document.buckets, *changed)}
     return document.successor(buckets=[rules[number] for number in sorted(rules)])
 
@@ -251,8 +251,8 @@ def _check_spelling(document: Document, datacenter: str) -> None:
 
 
 def _with_name(document: Document, member: Member) -> Member:
-    """Gives a nameless node the name of the member with its id or its address, or of a lost member of its data centre, or else
-    the first unused one of n1, n2, n3 …
+    """Returns `member` with a name, if it has none yet. The name is that of the member with the same id or address, or else
+    of a lost member in its data centre, or else the first unused one of n1, n2, n3 …
     """
     if member.name:
         return member

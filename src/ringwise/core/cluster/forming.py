@@ -41,15 +41,17 @@ class Forming:
         self.resume()
 
     def observe_epoch(self, epoch: int) -> None:
-        """Holds operations back if a member's epoch is far ahead. An operator has then forced a change without a vote, which may
-        have removed this node (T8).
+        """Notes the epoch of another member, and holds operations back if it is far ahead of this node's. Such a jump means
+        that an operator has forced a change without a vote, which may have removed this node (T8).
         """
         if self._topology.epoch and epoch >= self._topology.epoch + IMPOSED_EPOCHS // 2:
             self._imposed_epoch = epoch
             self.resume()
 
     def wait(self, operation: Callable[[], None], sink: Sink, index: int) -> None:
-        """Queues an operation, and proposes to form the cluster if needed. `sink` is told if the queue is full, or that fails."""
+        """Queues an operation until this node may serve it, and proposes to form the cluster if needed. `sink` gets a failure
+        if the queue is full, or if the proposal fails.
+        """
         if len(self.waiting) >= self._config.forming_queue_max:
             sink.failed(index, Overloaded("forming", self._config.forming_queue_max))
             return
@@ -61,7 +63,9 @@ class Forming:
             self._paxos.propose(self._form, self._decided, now_ms, now_ms + self._config.request_timeout_ms)
 
     def resume(self) -> None:
-        """Decides anew whether reads and writes must wait. If not, it runs the queued ones at once, so that none is overtaken."""
+        """Decides anew whether reads and writes must wait. If reads need not, it runs the queued operations at once, in
+        order.
+        """
         is_unformed = bool(self._topology.epoch) and not self._takes_writes
         self.holds_reads = self.is_unsure or (is_unformed and self._is_proposing)
         self.holds_writes = self.is_unsure or is_unformed
@@ -81,7 +85,9 @@ class Forming:
 
     @property
     def is_unsure(self) -> bool:
-        """Returns whether this node cannot tell yet that it is a rightful member: it still dials, or awaits a forced change."""
+        """Returns whether this node cannot be sure yet that it is still a member. That is so while it first tries its links,
+        and while it lacks the document of a change that was forced without a vote.
+        """
         epoch = self._topology.epoch
         return bool(epoch) and (self._is_dialing or epoch + IMPOSED_EPOCHS // 2 <= self._imposed_epoch)
 

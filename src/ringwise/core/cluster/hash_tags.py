@@ -17,5 +17,5 @@ def tag_of(key: bytes) -> bytes:
 
 
 def can_be_tag(group: bytes) -> bool:
-    """Returns whether a hash tag can name this group. Otherwise, the group has only one key of a client: the group's name."""
+    """Returns whether the name of a group can be written as a hash tag, which is so if the name contains no `}`."""
     return b"}" not in group

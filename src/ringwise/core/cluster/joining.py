@@ -58,10 +58,11 @@ class Joining:
         return not self._seeds or sender in self._seeds or sender in self._callers
 
     def requests(self, member: Member, nodes: int, now_ms: float) -> list[tuple[NodeId, Join]]:
-        """Returns the requests to send now, with their receivers. `nodes` is the number of processes that the vote counts for.
+        """Returns the Join requests to send now, each with its receiver. `nodes` is the number of processes that they speak
+        for.
 
-        One goes to a seed, which changes every few seconds, and one to the founder, as a vote. The member that has last refused
-        this node is always asked, so that it knows that this node still waits (T7).
+        The receivers are a seed, which changes every few seconds, and the founder. The member that has last refused this node
+        is asked, too, so that it knows that this node still waits (T7).
         """
         if self._began_ms is None or now_ms < self._ask_ms:
             return []
@@ -88,10 +89,10 @@ class Joining:
             self._votes[request.member.host, request.member.peer_port] = _Vote(request, now_ms)
 
     def founders(self, expected: int, nodes: int, now_ms: float) -> list[Member] | None:
-        """Returns the nodes that have voted for this one, seeds first, if it should found the cluster now. Otherwise returns
+        """Returns the nodes that have voted for this node, seeds first, if this node should found the cluster now, or else
         None.
 
-        Its own `nodes` processes and those of its voters have to be at least `expected`.
+        The voters' processes and this node's own, whose number is `nodes`, must add up to at least `expected`.
         """
         view = self._view()
         if view[:1] != [self._me] or self._callers or self._began_ms is None or now_ms - self._began_ms < LISTEN_MS:

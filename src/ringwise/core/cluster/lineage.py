@@ -54,7 +54,7 @@ class Lineage(msgspec.Struct, array_like=True, frozen=True):
         return lineage.contains(self.known.get(member, NO_DISK_MARK))
 
     def with_disk_mark(self, run: bytes) -> Self:
-        """Returns the lineage with the next disk mark, which belongs to the last run or begins a new one."""
+        """Returns the lineage with one more disk mark, which has the id `run`. A new id begins a new run."""
         earlier = self.runs[:-1] if self.last.run == run else self.runs
         runs = (*earlier, DiskMark(run, self.last.counter + 1))
         if len(runs) > RUNS_MAX:
@@ -109,7 +109,9 @@ class Overtaken(Undecided):
 
 
 def may_begin_run(me: NodeId, answered: Collection[NodeId], datacenter_of: Mapping[NodeId, str]) -> bool:
-    """Returns whether `me` and the peers that have `answered`, at least one, are a majority of all or of its data centre."""
+    """Returns whether `me` may begin a new run of disk marks. At least one peer must have `answered`, and with `me` these
+    peers must be a majority of all members, or of the members in its data centre.
+    """
     local = {member for member, datacenter in datacenter_of.items() if datacenter == datacenter_of[me]}
     counts = ((len(group & set(answered)), len(group)) for group in (set(datacenter_of), local))
     return any(answers and 2 * (answers + 1) > size for answers, size in counts)

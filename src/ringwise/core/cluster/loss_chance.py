@@ -10,7 +10,7 @@ from ringwise.core.cluster.document import NodeId
 
 
 def loss_chance(owners: Iterable[tuple[NodeId, ...]], nodes: int) -> float:
-    """Returns that chance for a cluster of `nodes`, whose slots have the preference lists `owners`."""
+    """Returns the chance that three random nodes out of `nodes` hold all copies of some slot, given each slot's `owners`."""
     if nodes <= 3:
         return 1.0
     sets = {frozenset(each) for each in set(owners)}

@@ -84,7 +84,9 @@ def can_replace(document: Document, lost: Collection[NodeId]) -> bool:
 
 
 def _is_stuck(owners: Sequence[NodeId], gone: Set[NodeId], datacenter_of: Mapping[NodeId, str]) -> bool:
-    """Returns whether at least two owners are `gone`, and the others are no majority of all owners or of some data centre."""
+    """Returns whether a slot has too few owners left to finish a move: at least two are `gone`, and the others are no
+    majority of all its owners, or of its owners in some data centre.
+    """
     if len(gone & {*owners}) < 2:
         return False
     datacenters = {datacenter_of[owner] for owner in owners}

@@ -31,7 +31,9 @@ def distance(one: Machine, other: Machine) -> int:
 
 
 def machine_names(members: Iterable[Member]) -> dict[Machine, str]:
-    """Returns the name that operators use for each machine: its host or else its rack, if unique, or else `east/a/10.0.0.1`."""
+    """Returns the name that operators use for each machine. That is its host if no other machine has that host, or else its
+    rack if that is unique, or else data centre, rack and host together, as in `east/a/10.0.0.1`.
+    """
     machines = dict.fromkeys(map(machine_of, members))
     uses = Counter(label for machine in machines for label in {machine.host, machine.rack} if label)
     return {
@@ -41,8 +43,10 @@ def machine_names(members: Iterable[Member]) -> dict[Machine, str]:
 
 
 def failure_domain(machines: Mapping[NodeId, Machine], owners: Iterable[NodeId]) -> Callable[[NodeId], Hashable]:
-    """Returns a function that maps a node to what a quorum counts only once (R2). That is its machine, or the node itself if two
-    of the slot's `owners` share a machine in its data centre.
+    """Returns a function that maps a node to its failure domain, which a quorum counts only once (R2).
+
+    The domain is the node's machine. In a data centre where two of the slot's `owners` share a machine, it is the node
+    itself.
     """
     of_owners = [machines[owner] for owner in owners if owner in machines]
     crowded = {machine.dc for machine in of_owners if of_owners.count(machine) > 1}

@@ -232,8 +232,8 @@ class Paxos:
         return changed or document
 
     def handle_timer(self, now_ms: float) -> float:
-        """Ends late proposals, repeats messages, and proposes what is due. Returns when to call it
-        again, unless `changed` fires.
+        """Fails overdue proposals, repeats unanswered messages, and makes due proposals. Returns when to run again at the
+        latest.
         """
         self._count_own_votes(now_ms)
         self._expire(now_ms)
@@ -342,8 +342,8 @@ class Paxos:
     # -- proposer
 
     def _start_proposal(self, now_ms: float) -> None:
-        """Starts a ballot for the first proposal that changes the document, and ends those before it.
-        One ballot runs at a time.
+        """Starts a ballot for the first queued proposal, unless a ballot is running. A proposal that changes nothing, or is
+        refused, ends at once, and the next takes its place.
         """
         while self._proposals and self._attempt is None:
             proposal = self._proposals[0]
@@ -518,7 +518,9 @@ class Paxos:
             self.outbox.append((peer, Learn(self._document)))
 
     def _resume_proposals(self, document: Document, now_ms: float) -> None:
-        """Ends the first proposal if it has asked for the decided `document`, and starts the next ballot."""
+        """Completes the first queued proposal if the decided `document` is the one that it proposed, and starts the next
+        ballot.
+        """
         if self._proposals and self._proposals[0].sent == self._document:
             self._proposals.pop(0).done(document)
         self._start_proposal(now_ms)

@@ -42,14 +42,16 @@ class Learn(msgspec.Struct, array_like=True, frozen=True, tag=37):
 
 
 class EpochReport(msgspec.Struct, array_like=True, frozen=True, tag=38):
-    """The sender has stored the document of this epoch. `ask`: the receiver should report its epoch, too."""
+    """Says that the sender has stored the document of this epoch. With `ask`, the receiver should report its epoch, too."""
 
     epoch: int
     ask: bool
 
 
 class Applicant(msgspec.Struct, array_like=True, frozen=True, tag=41):
-    """An empty node waits until its data centre counts (applicants.py). The member that it asks tells the other members."""
+    """Describes an empty node that may not join until its data centre has enough machines (applicants.py). The member that it
+    has asked sends this message to the other members.
+    """
 
     member: Member
     nodes: int  # as in Join

@@ -131,7 +131,9 @@ def _from_previous(
 
 
 def _evened(members: Sequence[Member], copies: int, lists: Sequence[Sequence[int]]) -> list[tuple[int, ...]]:
-    """Evens out lists that are slightly uneven, because the shares were rounded for machines and again for their members."""
+    """Returns the preference `lists` with each member's number of slots evened out. The given lists are slightly uneven,
+    because the shares were rounded for machines and again for their members.
+    """
     planner = _Planner(members, copies, len(lists))
     for empty, nodes in zip(planner.lists, lists, strict=True):
         for position, node in enumerate(nodes):
@@ -466,8 +468,8 @@ class _Planner:
         _Balancer(self.loads, self.shares, bounds, segments, near, givers, hand_over).run()
 
     def order(self) -> None:
-        """Swaps owners within their lists, so that each node is among the first N - 1, then the first N - 2, and so on, in
-        proportion to its share.
+        """Reorders the preference lists, so that each node is first in its fair share of them. The same holds for the first
+        two places together, and so on up to the first N - 1.
         """
         slots_of: list[list[int]] = [[] for _ in self.members]
         for slot, nodes in enumerate(self.lists):
@@ -538,9 +540,11 @@ class _Balancer:
                 break
 
     def receive(self, receiver: int, bound: Sequence[int]) -> None:
-        """Moves slots from nodes above their `bound` directly to `receiver`, until that reaches its own.
+        """Moves slots directly to `receiver` from nodes whose load is above their `bound`, until `receiver` reaches its
+        bound.
 
-        The node furthest above its share gives a whole segment if it can, because equally loaded givers would otherwise split it.
+        The node furthest above its share gives a whole segment if it can, because equally loaded givers would otherwise split
+        it.
         """
         loads = self.loads
         shares = self.shares
@@ -582,7 +586,9 @@ class _Balancer:
         return False
 
     def _offers(self, node: int, reached: Iterable[int]) -> Iterator[tuple[int, int]]:
-        """Yields each giver that is not `reached` yet once, with the nearest slot that it can give to `node`."""
+        """Yields (giver, slot) for each node outside `reached` that can give `node` a slot, with the first such slot in
+        `near`.
+        """
         wanted = set(self.possible_givers.get(node, range(len(self.loads)))).difference(reached)
         found: set[int] = set()
         for slot in self.near(node):

@@ -73,7 +73,9 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
         return len(self._voters.intersection(nodes))
 
     def outcome(self, agreed: Collection[NodeId], waiting: Collection[NodeId] = (), need: int = MAJORITY) -> Outcome:
-        """Returns whether `agreed` have `need` votes (WON), can get them with the nodes that are `waiting` (PENDING), or not."""
+        """Returns WON if the nodes that have `agreed` have `need` votes, PENDING if they can still get enough with the nodes
+        that are `waiting`, and otherwise LOST.
+        """
         if self.is_majority(agreed) if need == MAJORITY else self.votes(agreed) >= need:
             return WON
         return PENDING if waiting and self.outcome({*agreed, *waiting}, (), need) is WON else LOST

@@ -26,7 +26,8 @@ class Rack(NamedTuple):
 
 
 def critical_racks(document: Document) -> Counter[Rack]:
-    """Returns the racks that hold several copies of a slot, without which it has no majority, each with the number of such slots.
+    """Returns the racks whose failure would cost some slots several copies and their majority, with the number of such slots.
+
     If the rack's data centre has other racks, only the owners in that data centre count (R10).
     """
     critical: Counter[Rack] = Counter()
@@ -56,7 +57,9 @@ def set_rack(document: Document, rack: str, names: Collection[str]) -> Document 
 
 
 def report_own_rack(document: Document | None, started: Member, config: NodeConfig, conditions: Conditions) -> None:
-    """Sets or clears the conditions that this node was `started` with an empty `--rack`, or with another one than is recorded."""
+    """Warns the operator, by a status condition, if this node was `started` with another `--rack` than the topology has for
+    it, or with an empty `--rack`. Clears each warning that no longer applies.
+    """
     if document is None or (recorded := document.member(started.id)) is None:
         return
     # The processes of a machine change together, or the planner would take them for two machines.

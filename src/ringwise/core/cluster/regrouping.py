@@ -87,7 +87,9 @@ def regrouped_owners(document: Document) -> Owners:
 def regrouped(
     members: Sequence[Member], replicas: Copies, present: Sequence[PreferenceList] | None, slots: int = SLOTS
 ) -> Owners:
-    """Regroups one range of slots. It stands in for `placement.plan`, but `present` must not be None."""
+    """Returns the preference lists of one range of slots after a regrouping. It takes the same arguments as `placement.plan`,
+    but `present` must not be None.
+    """
     assert present is not None and len(present) == slots
     before, after = list[Owners](), list[Owners]()
     for datacenter, local in by_datacenter(members).items():
@@ -99,7 +101,9 @@ def regrouped(
 
 
 def _regrouped_datacenter(members: Sequence[Member], copies: int, present: Owners) -> Owners:
-    """Returns lists with a quarter fewer sets of owners, or else with a quarter fewer runs, or else the `present` ones."""
+    """Returns the regrouped preference lists of one data centre. Returns the `present` lists if a regrouping would save
+    neither a quarter of the sets of owners nor a quarter of the runs.
+    """
     least = RUNS_ALLOWED_IF_LARGE if len(members) >= SETS_FROM_MEMBERS else RUNS_ALLOWED
     allowed = max(least, len(runs_of(plan(members, copies, None, len(present)))))
     planned = plan_in_sets(members, copies, present)
@@ -145,7 +149,9 @@ def _sets_after_regrouping(members: Sequence[Member], copies: int, lists: Owners
 
 
 def _check_size(present: Owners, planned: Owners) -> None:
-    """Raises ChangeRefused if the moves might not fit into a document, which numbers each route, and each list on the way."""
+    """Raises ChangeRefused if the moves from `present` to `planned` might need more lists and routes than a document can
+    hold.
+    """
     between = sum(max(0, len(set(new) - set(old)) - 1) for old, new in set(zip(present, planned, strict=True)))
     needed = len({*present, *planned}) + between + len(present)
     if needed > NUMBERS_MAX:

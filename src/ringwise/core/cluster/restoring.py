@@ -47,9 +47,9 @@ class SavedBuckets(msgspec.Struct, frozen=True):
 
 
 def layout_of(document: Document) -> str:
-    """Returns a hash of the members and the owners, which all snapshots of one backup have to share.
+    """Returns a hash of the members and the owners, which must be equal for all snapshots of one backup.
 
-    It leaves out buckets, users and libraries, which may change between two snapshots. Before release 0.6.0, it was the epoch.
+    It leaves out buckets, users and libraries, which may change meanwhile. Under a format before 0.6.0, it returns the epoch.
     """
     if not document.allows(Format.BACKUP_LAYOUTS):
         return str(document.epoch)
@@ -59,10 +59,10 @@ def layout_of(document: Document) -> str:
 
 
 def begin_restore(document: Document, backup: str, saved: SavedBuckets, members_expected: int) -> Document | None:
-    """Marks a new cluster as being restored, and gives it the `saved` buckets with their prefixes, so that records need no
-    change.
+    """Marks a new cluster as being restored from `backup`, and gives it the `saved` buckets with unchanged row key prefixes.
 
-    Returns None if this restore has begun. Raises ChangeRefused if the cluster is not new, lacks members, or cannot take them.
+    Returns None if this restore has begun. Raises ChangeRefused if the cluster is not new, has fewer members than expected,
+    or cannot take the buckets.
     """
     if document.restoring == backup:
         return None

@@ -128,8 +128,9 @@ def remove_all(document: Document, removed: Sequence[Member], name: str, how: in
 
 
 def remove_datacenters(document: Document, names: Collection[str], drop: Collection[str] = ()) -> Document | None:
-    """Removes all members of some data centres (T7), and drops the buckets that have keys without a copy elsewhere. The operator
-    confirms that by naming exactly these buckets in `drop`.
+    """Removes all members of the named data centres (T7), and drops each bucket in which some key thereby loses all copies.
+
+    The operator has to confirm the loss by naming exactly these buckets in `drop`.
     """
     removed = [member for member in document.members if member.dc in names and member.id not in document.former_ids]
     if not removed:
@@ -191,10 +192,10 @@ def _within(document: Document, rules: BucketRules) -> BucketRules:
 def _without_members(
     document: Document, removed: Sequence[Member], *, shares: bool = False, how: int = REMOVED
 ) -> Document:
-    """Makes the `removed` members former ones, and cancels the moves of slots.
+    """Returns the next document, in which the `removed` members are former members, and the moves of slots are cancelled.
 
-    The remaining owners of their slots first have to send each other their records (T7) if `shares` is set, a whole data centre
-    is removed, N is changing, or an earlier exchange is unfinished.
+    The remaining owners of their slots first have to send each other their records (T7) if `shares` is set, a whole data
+    centre is removed, N is changing, or an earlier exchange is unfinished.
     """
     ids = {member.id for member in removed}
     members = [structs.replace(each, weight=0.0) if each.id in ids else each for each in document.members]
@@ -282,8 +283,8 @@ def keep_place(document: Document, node: NodeId) -> Document:
 
 
 def abort(document: Document, down: Container[NodeId] = ()) -> Document:
-    """Takes back an unfinished change of the members or of N, so slots move back, and joining nodes leave. One that is `down` and
-    serves no slot yet is removed at once.
+    """Takes back an unfinished change of the members or of N, so slots move back, and joining nodes leave. A joining node
+    that is `down` and serves no slot yet is removed at once.
     """
     if not document.settled:
         raise ChangeRefused("no change of the members is under way")
@@ -445,8 +446,8 @@ class _TableBuilder:
         return {node for lists, _ in self._used if nodes.intersection(lists[0]) for owners in lists for node in owners}
 
     def change(self, change: Callable[[Route], Route]) -> bool:
-        """Replaces each route by `change(route)`. Returns whether any slot has got other owners or
-        another phase, and touches those.
+        """Replaces each route by `change(route)`. Marks the slots that get other owners or another phase as changed in the
+        next epoch, and returns whether there are any.
         """
         routes = list(map(change, self._routes))
         differ = [new.present != old.present for new, old in zip(routes, self._routes, strict=True)]
@@ -518,8 +519,10 @@ class _TableBuilder:
         return make_table_of_routes(members, self._routes, self._numbers, self._changed)
 
     def document(self, departed: NodeId | None = None, **changes: Any) -> Document:
-        """Returns the next document, with this table and these `changes`. If no slot has to move any more, it drops the removed
-        members and the one that has `departed`, and ends the change of the members unless another one still leaves.
+        """Returns the next document, with this table and with `changes` applied to its other fields.
+
+        If no slot has to move any more, the removed members and the `departed` member are dropped from the document. The
+        change of the members is then complete, unless another member is still leaving.
         """
         before = self._before
         members = before.members
@@ -544,8 +547,9 @@ class _TableBuilder:
 def _route(
     present: PreferenceList, planned: PreferenceList, members: Mapping[NodeId, Member], former: Container[NodeId]
 ) -> Route:
-    """Returns a slot's route from `present` to `planned`, in one data centre after another. Those that end up with fewer copies
-    come last (T7), and lose their surplus `former` owners from the start.
+    """Returns a slot's route from its `present` to its `planned` owners, which changes one data centre after another.
+
+    Data centres that end up with fewer copies come last (T7). Their surplus owners are dropped at once if they are `former`.
     """
     surplus = Counter(members[owner].dc for owner in present)
     surplus.subtract(members[owner].dc for owner in planned)
@@ -585,8 +589,8 @@ def _member(document: Document, name: str) -> Member:
 
 
 def _check_copies(document: Document, members: Sequence[Member], buckets: Sequence[BucketRules]) -> None:
-    """Raises ChangeRefused if the `members` that stay are too few in some data centre for the copies that it has now. It may lose
-    all its members if each bucket has copies elsewhere.
+    """Raises ChangeRefused if a data centre would keep fewer `members` than it now has copies of a key. A data centre may
+    lose all its members, though, if each bucket has copies elsewhere.
     """
     left = Counter(member.dc for member in members if member.weight)
     datacenter_of = {member.id: member.dc for member in document.members}

@@ -114,13 +114,17 @@ class Topology:
         self._set_sizes: dict[range, Counter[int]] = {}
 
     def set_sizes(self, slots: range) -> Counter[int]:
-        """Returns how many of these slots each entry of `sets` stores. The result is cached, so the caller must not change it."""
+        """Counts the `slots` by their set of owners, which is an index into `sets`. The caller must not change the cached
+        result.
+        """
         if slots not in self._set_sizes:
             self._set_sizes[slots] = Counter(self.owner_set[slots.start : slots.stop])
         return self._set_sizes[slots]
 
     def in_scope(self, number: int, scope: int) -> Replicas:
-        """Returns the replicas `sets[number]`, with votes only for the nodes that count in a level's scope (R10)."""
+        """Returns the `Replicas` of the set of owners with this `number`, adapted to the `scope` of a consistency level
+        (R10). With a local scope, for example, only the owners in one data centre have votes.
+        """
         replicas = self.sets[number]
         if scope == EVERYWHERE or not self.spans_datacenters:
             return replicas
@@ -138,12 +142,16 @@ class Topology:
         return scoped
 
     def needs_near_leaseholder(self, slot: int, scope: int) -> bool:
-        """Returns whether a step of this node's client needs a majority here, besides owners in other data centres."""
+        """Returns whether a step on this slot needs a leaseholder in this node's data centre. That is so if the `scope` of
+        its level asks for a quorum among the owners here, as well as for owners in other data centres.
+        """
         return scope == EACH or self.in_scope(self.owner_set[slot], scope).near is not None
 
     def reachable(self, number: int, scope: int, is_up: Callable[[NodeId], bool]) -> Replicas:
-        """Returns the replicas for a sloppy quorum (R10). They are those of `in_scope`, unless that has chosen another data
-        centre whose owners are all down. Then it takes the first data centre in which an owner is up.
+        """Returns the `Replicas` that a sloppy quorum uses, which are usually those of `in_scope` (R10).
+
+        If those lie in another data centre and are all down, it returns the replicas of the first data centre with a live
+        owner.
         """
         replicas = self.in_scope(number, scope)
         if replicas.datacenter in (None, self.datacenter) or any(map(is_up, replicas.serving)):
@@ -176,8 +184,8 @@ class Topology:
         )
 
     def _local_datacenter(self, owners: PreferenceList) -> str:
-        """Returns the data centre that local levels use: this one if it has an owner, and else the
-        first by name, as all nodes agree.
+        """Returns the data centre in which a local level counts answers: this node's if it has one of the `owners`, and
+        otherwise the first by name that has one, so that all nodes choose alike.
         """
         names = {self.datacenter_of[owner] for owner in owners}
         return self.datacenter if self.datacenter in names else min(names, default="")
@@ -232,8 +240,8 @@ class Topology:
         return self.format >= feature
 
     def older_members(self, document: Document, needed: int) -> list[str]:
-        """Returns the names of the members that may be unable to read the format `needed` (T6), or still have to prove a password
-        for it.
+        """Returns the names of the members that keep the cluster from using the format `needed` (T6): they may be unable to
+        read it, or have yet to prove a password that it requires.
 
         A member that has not connected since this node started is taken to read only the present format and FORMAT_BEFORE.
         """
@@ -303,9 +311,11 @@ class Topology:
         self.nearest.derive(self.serving, cache(self.nearest_first) if self.distances else None)
 
     def _distances(self, document: Document) -> dict[NodeId, int]:
-        """Ranks the other members by machine and rack, or returns {} if all in this data centre are equally near.
+        """Returns each other member's distance from this node, by machine and rack, or {} if all in this data centre are
+        equal.
 
-        A slow member comes behind the others here, but before those of other data centres, which may not act in its place (R12).
+        A slow member ranks behind the rest of this data centre, but before other data centres, which may not act for it
+        (R12).
         """
         machines = {member.id: machine_of(member) for member in document.members}
         own = machines.pop(self.me, None)
@@ -316,8 +326,8 @@ class Topology:
         return distances if len({far for node, far in distances.items() if node not in self.distant}) > 1 else {}
 
     def nearest_first(self, owners: PreferenceList) -> PreferenceList:
-        """Sorts the owners by their distance from this node (R1). If this node is an owner, the order stays, because it then
-        forwards only what the first owner has to handle.
+        """Returns the owners sorted by their distance from this node (R1). If this node is an owner itself, the order is
+        kept, because an owner forwards only requests that have to go to the first owner.
         """
         if not self.distances or self.me in owners:
             return owners
@@ -336,7 +346,9 @@ class Topology:
         return Replicas(owners, self._serving(owners), filling=filling, removed=removed)
 
     def _kind(self, route: Route) -> tuple[PreferenceList, Replicas]:
-        """Returns the present preference list and `Replicas` of a route. During a move, only the latter have both partners."""
+        """Returns the preference list and the `Replicas` that a slot on this route has now. During a move, the `Replicas`
+        include both the arriving and the leaving node, and the list has only one of them.
+        """
         lists, phase = route
         present = lists[0]
         if phase == PLANNED:

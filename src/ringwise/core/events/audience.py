@@ -25,7 +25,7 @@ REVIEW_MS = 250.0
 
 
 class Audience:
-    """Sets `has_events` of each bucket, and calls `changed` after each switch."""
+    """Switches the key events of each bucket on and off, by setting its `has_events`, and calls `changed` after each switch."""
 
     def __init__(
         self, shared: SharedState, broker: Broker, forwarding: Forwarding, updates: Updates, changed: Callable[[], None]
@@ -61,8 +61,8 @@ class Audience:
             self._end([bucket for bucket in self._buckets if bucket.has_events])
 
     def _add_heard(self) -> None:
-        """Switches events on for each bucket that may now have a subscriber, and holds the broker until
-        earlier writes have ended.
+        """Switches events on for each bucket that may now have a subscriber. The broker then confirms no subscription until
+        the writes that began without events have ended.
         """
         silent = [each for each in self._buckets if not each.has_events or each in self.ending] if self._is_set else []
         if not (heard := [bucket for bucket in silent if self._broker.may_hear(bucket.label)]):
@@ -79,8 +79,9 @@ class Audience:
         self._changed()
 
     def _wait_for_changes(self) -> Iterator[bool]:
-        """Yields True while earlier writes, or work that they cause, may be under way. It gives up after half a request timeout,
-        because the broker is held meanwhile, and peers would soon stop waiting for it.
+        """Yields True as long as writes that began without events, or work that they cause, may be under way.
+
+        It gives up after half a request timeout, because peers wait meanwhile for this node to confirm their subscriptions.
         """
         since_ms = self._now.now_ms
         for _ in range(GENERATIONS):

@@ -54,9 +54,10 @@ def bucket_of(shared: SharedState, row_key: bytes) -> Bucket | None:
 
 
 class ExpiryEvents:
-    """Publishes or keeps the expiries that this node finds. It exists only while their events are on.
+    """Publishes the expiries that this node finds, or keeps them in case the responsible owner fails to publish them.
 
-    `restarted_ms` is the wall time of this node's start if they were on then, and otherwise 0. The `timer` calls `go_on`.
+    It exists only while `expired` events are on. `restarted_ms` is the wall time at which this node started, or 0 if the
+    events were switched on later. The `timer` calls `go_on`.
     """
 
     def __init__(
@@ -157,8 +158,8 @@ class ExpiryEvents:
         self._timer.after(OWN_DELAY_MS)
 
     def _take_due(self) -> list[Expiry]:
-        """Removes the kept expiries that are due, and returns those to confirm. An owner that has
-        stayed up has published its own.
+        """Removes the kept expiries that are due, and returns those that a read has to confirm. The others are forgotten,
+        because the responsible owner has stayed up, and so has published them.
         """
         due: list[Expiry] = []
         for owner, kept in self._kept.items():
@@ -180,8 +181,10 @@ class ExpiryEvents:
             self._reading.pop(expiry, None)
 
     def _judge(self, expiry: Expiry, record: bytes | None) -> None:
-        """Publishes a kept expiry if the record that was read confirms it, or is gone. After a failed read (None), it reads
-        again, but trusts its own copy once reads have failed for KEPT_MS.
+        """Publishes a kept expiry if the `record` that a read has returned confirms it, or if the key has no record.
+
+        If the read has failed, `record` is None, and the key is read again later. After KEPT_MS, the expiry is published
+        anyway.
         """
         if self._reading.pop(expiry, None) is None or not (bucket := bucket_of(self._shared, expiry.row_key)):
             return

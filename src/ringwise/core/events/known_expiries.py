@@ -20,15 +20,15 @@ class KnownExpiries:
         self._generation_ms = 0  # when the present one began
 
     def begin(self, wall_ms: int) -> None:
-        """Makes expiries count from `wall_ms` on, unless they count already. Before that, events were
+        """Sets the time from which on expiries can be news. Only the first call has an effect. Before `wall_ms`, events were
         off, or the node was down.
         """
         if self._old_ms == NEVER:
             self._old_ms = wall_ms - 1
 
     def add(self, row_key: bytes, ends_ms: int, of_fields: bool = False) -> bool:
-        """Remembers an expiry, and returns whether it is news. One `of_fields` has to be later than all
-        known ones of its hash.
+        """Remembers an expiry, and returns whether it is news. With `of_fields`, it is an expiry of hash fields, which is
+        news only if it is later than all known expiries of that key.
         """
         known = self._known.get(row_key, 0), self._known_before.get(row_key, 0)
         is_news = ends_ms > self._old_ms and (ends_ms > max(known) if of_fields else ends_ms not in known)

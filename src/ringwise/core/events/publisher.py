@@ -238,7 +238,9 @@ class KeyEvents:
         self.take_expiries_back(announcement)
 
     def take_expiries_back(self, announcement: Announcement) -> None:
-        """Leaves it to a read to confirm the expiries that a change has found, because its run does not count."""
+        """Withdraws the `expired` events that a discarded run of a change has queued. A read has to confirm these expiries
+        first.
+        """
         for expiry, events in announcement.found_expiries:
             self.queue.pop(events, None)
             if self.expiries is not None:
@@ -315,8 +317,8 @@ class KeyEvents:
         return any(self._receivers(channel) for name in names for channel, _ in self._messages(label, key, name))
 
     def primaries(self, slot: int, absent: Container[NodeId] = ()) -> list[NodeId]:
-        """Returns the owner that clients in cluster mode use for the slot in each data centre. Down or
-        `absent` ones come last.
+        """Returns the slot's *primary* in each data centre: the owner to which clients in cluster mode send their commands.
+        An owner that is down or `absent` is chosen only if there is no other.
         """
         members = self._topology.members
         is_up = self._peers.is_up
@@ -334,10 +336,10 @@ class KeyEvents:
         self.acknowledge(self.announcement_of(bucket, expiry, is_late))
 
     def announcement_of(self, bucket: Bucket, expiry: Expiry, is_late: bool) -> Announcement:
-        """Returns the events of an expiry. If it `is_late`, because it had to be confirmed, they carry their age.
+        """Returns an announcement with the events of an expiry. If the expiry `is_late`, the events carry its age.
 
-        Only the primary delivers them to clients in cluster mode. A node that has been away since the expiry had no subscribers
-        then, so another owner is preferred.
+        The announcement names the owners that deliver it to clients in cluster mode. It avoids owners that have been away
+        since the expiry, because they had no subscribers then.
         """
         key = key_of(expiry.row_key)
         away_ms = self.expiries.away_ms if self.expiries else {}
@@ -350,7 +352,9 @@ class KeyEvents:
         return announcement
 
     def _note_vanished(self) -> None:
-        """Queues events for the records that the store has dropped: as expired, or at their first live owner as evicted."""
+        """Queues an event for each record that the store has dropped: `expired` if its time was up, and otherwise `evicted`.
+        Only the key's first live owner reports an eviction.
+        """
         vanished = self._shared.vanished
         self._shared.vanished = []
         for row_key, record in vanished:

@@ -61,7 +61,7 @@ class _AnnouncedOperation(Step, kw_only=True):
 
 
 class EventRoutes:
-    """Fills `routes` with the functions through which this node runs writes and steps."""
+    """Provides `routes`, the functions through which this node runs writes and steps so that their key events are published."""
 
     def __init__(
         self,
@@ -108,8 +108,8 @@ class EventRoutes:
     def _is_for_another(self, key: bytes, bucket: Bucket, is_wide: bool = False) -> bool:
         """Returns whether a change should be forwarded, because another node is the key's first live owner.
 
-        While the bucket's events are ending, it only follows earlier forwarded changes of the key, or with `is_wide` of its
-        group.
+        While the bucket's events are being switched off, a change is forwarded only if earlier forwarded changes of its key
+        are still under way. With `is_wide`, those of the key's whole group count.
         """
         if bucket in self._audience.ending:
             is_busy = self._order.is_group_busy if is_wide else self._order.is_busy
@@ -176,15 +176,19 @@ class EventRoutes:
             self._run_here(key, step, level, sink, index, bucket)
 
     def _follows_forwarded(self, key: bytes, bucket: Bucket, again: Callable[[], None]) -> bool:
-        """Returns True, and calls `again` later, if a change could overtake those that were forwarded to a first owner that is
-        now down. In a grouped bucket, the client's connection sees to that (R19).
+        """Returns whether a change has to wait for earlier changes that were forwarded to a first owner that is now down.
+
+        If so, `again` is called when the wait is over. In a grouped bucket, the client's connection keeps the order instead
+        (R19).
         """
         owners = self._topology.local[bucket.slot_of(key)]
         has_taken_over = bool(owners) and not self._peers.is_up(owners[0])
         return has_taken_over and not bucket.grouped and self._order.holds_back(key, bucket, again)
 
     def _earlier_load_in_group(self, key: bytes, bucket: Bucket) -> bytes:
-        """Returns a row key of the key's group whose load began before events were on, or b"". A change may wait for it (B1)."""
+        """Returns a row key of the key's group that has been loading from disk since before events were on, or b"" if none
+        is. An earlier change may be waiting for that load, and must not be overtaken (B1).
+        """
         if not self._loader.has_pending(last := self._audience.last_load):
             return b""
         row_keys = (each for each in self._loader.rows(last) if each.startswith(bucket.prefix))

@@ -265,8 +265,8 @@ class Membership:
         self._ping(peer, reliable=True)
 
     def _continue_probes(self, now_ms: float) -> None:
-        """Asks helpers after a missed ping, suspects a member that they miss, too, and sends Nacks for
-        this node's overdue relays.
+        """Handles overdue probes: asks helpers after a missed ping, and suspects the member if the helpers get no answer
+        either. It also sends a Nack for each overdue ping that this node has made as a helper.
         """
         if now_ms < self._probes.due_ms:
             return
@@ -423,8 +423,9 @@ class Membership:
         self._post(peer, Sync(self._self, updates, answer), reliable=True)
 
     def _correct(self, sender: Peer, announced: Update, refuted: bool, now_ms: float) -> None:
-        """Sends updates at once if this node has just `refuted` one of the sender's, or if the sender has `announced` itself as
-        alive without knowing that it counts as suspect, dead or outdated.
+        """Sends updates to the `sender` of a packet at once if it has wrong beliefs. That is so if this node has just
+        `refuted` a claim in the packet, or if the sender has `announced` itself as alive, but counts as suspect or dead, or
+        has an old address.
         """
         unaware = announced.state == State.ALIVE and (sender.outdated_address or sender.state != State.ALIVE)
         if refuted or (unaware and now_ms - sender.corrected_ms >= CORRECTION_MS):

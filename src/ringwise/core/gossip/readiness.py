@@ -60,8 +60,8 @@ class Readiness:
         self._faults: list[str] = []  # severe conditions
 
     def why_not(self, stage: int = LINKED) -> str | None:
-        """Returns why clients should use other nodes, or None if this one is ready. A rolling restart
-        asks for the stage SETTLED.
+        """Returns why clients should use other nodes, or None if this node is ready. `stage` says how far the node should
+        have come since its start. A rolling restart asks for the last stage, SETTLED.
         """
         self.update()
         if absence := self.absence():
@@ -101,8 +101,8 @@ class Readiness:
         return ReadyProbe(is_ready, Standing(len(self._faults), self._slots, self.stage, self.up))
 
     def note_report(self, peer: NodeId, is_ready: bool, standing: Standing) -> None:
-        """Stores a peer's report, with only those reached nodes that this node does not reach. Whole
-        lists would take quadratic time.
+        """Stores a peer's report of how well it serves. Of the nodes that the peer reaches, it keeps only those that this
+        node does not reach, because comparing whole lists would take quadratic time.
         """
         further = sorted(set(standing.reaches).difference(self.up))
         self.missed[peer] = 0
@@ -144,8 +144,10 @@ class Readiness:
         return f"this node reaches no majority of the owners of {SLOTS - self._slots} of {SLOTS} slots"
 
     def _is_cut_off(self) -> bool:
-        """Returns whether this node reaches nobody in its data centre, although others run there. It takes two of them, because a
-        single one would be just as isolated, unless this node is STARTING and reaches nobody at all.
+        """Returns whether this node reaches no member of its data centre, although at least two others run there.
+
+        A single other member would be just as isolated. It is enough only while this node is STARTING and reaches nobody at
+        all.
         """
         topology = self._topology
         others = topology.members.keys() - topology.distant - {self._me}
@@ -167,8 +169,8 @@ class Readiness:
         return f"{self._topology.name_of(down[0])} on the same machine is not up yet" if down else None
 
     def _missing_data(self) -> str | None:
-        """Names a process of this machine that is bootstrapping. A mere join does not count, since the
-        earlier owners keep the data.
+        """Returns a sentence that names a process of this machine which is still copying the data of a lost member, or None.
+        A process that merely joins does not count, since the earlier owners keep the data.
         """
         filling = sorted(self._own_processes() & self._topology.bootstrapping)
         return f"{self._topology.name_of(filling[0])} is still copying its data from other owners" if filling else None

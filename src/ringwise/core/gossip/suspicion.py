@@ -30,7 +30,7 @@ class Suspicion:
 
     @property
     def due_ms(self) -> float:
-        """Returns when the last ping is due, and after that ping the deadline for its answer."""
+        """Returns when the suspect's last ping is due. Once that ping has been sent, it returns the deadline for the answer."""
         if self.last_ping_ends_ms is not None:
             return self.last_ping_ends_ms
         if self._needed < 1:
@@ -39,7 +39,9 @@ class Suspicion:
         return self._since_ms + self._longest_ms - (self._longest_ms - self._shortest_ms) * share
 
     def confirm(self, accuser: NodeId) -> bool:
-        """Counts a new accuser, unless there are enough. Returns whether it has, and so whether to pass the accusation on."""
+        """Counts a confirmation by `accuser`, unless it is known or no more are needed. Returns whether it was counted, in
+        which case the accusation should be passed on.
+        """
         if not accuser or accuser in self.accusers or len(self.accusers) > self._needed:
             return False
         self.accusers.add(accuser)

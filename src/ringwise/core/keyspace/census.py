@@ -71,7 +71,9 @@ def _by_set(by_slot: Mapping[int, int], owner_set: Sequence[int]) -> defaultdict
 
 
 def supporters(sample: Sample, samples: Samples) -> list[NodeId]:
-    """Returns the owners that have given an equal sample, or whose count has passed that of `sample` meanwhile."""
+    """Returns the owners that agree with `sample`: they have given an equal sample, or its number of keys lies between two
+    numbers that they have reported.
+    """
 
     def agrees(own: Sequence[Sample]) -> bool:
         states = {each.state for each in own}
@@ -103,8 +105,8 @@ class Report(NamedTuple):
 
 
 class Census:
-    """The reports of one count. A set of owners is *settled* when `need` of them have reported, and
-    agree on the `exact` buckets.
+    """Collects the owners' reports for one count of keys. A set of owners is *settled* when `need` of its owners have
+    reported, and their samples agree for the buckets in `exact`.
     """
 
     def __init__(self, sets: dict[int, Replicas], need: int, exact: Collection[int]) -> None:

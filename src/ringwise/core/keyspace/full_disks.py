@@ -72,8 +72,8 @@ class FullDisks:
         self._repeats = 0
 
     def with_neighbours(self, own: Space) -> Space:
-        """Adds the stored bytes and the reserves of the other members on this file system, which may
-        all compact at the same time.
+        """Returns this node's `own` space plus the stored bytes and the reserves of the other members on the same file
+        system. The reserves add up because all these members may compact at the same time.
         """
         reports = [self._reports[peer] for peer in self._neighbours()]
         return Space(

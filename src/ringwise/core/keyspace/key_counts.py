@@ -99,7 +99,7 @@ class KeyCounter:
         self._shared.jobs.start(work, holds_records=never)
 
     def update(self, done: Callable[[], None]) -> None:
-        """Refreshes `buckets`, unless it is younger than FRESH_MS, and then calls `done`."""
+        """Counts the keys of all buckets anew, unless the last count is younger than FRESH_MS, and then calls `done`."""
         if self._now.now_ms < self._updated_ms + FRESH_MS:
             done()
             return
@@ -119,7 +119,9 @@ class KeyCounter:
             done()
 
     def _publish(self, found: dict[int, Counts]) -> None:
-        """Sets `buckets` and `record_bytes`. A bucket that is missing from `found` keeps its earlier figures."""
+        """Stores the counts that were `found` in `buckets` and `record_bytes`. A bucket without a new count keeps its
+        figures.
+        """
         known = {
             number: each for number, each in self.buckets.items() if number not in found and self._buckets.get(number)
         }
@@ -168,7 +170,9 @@ class _Count:
         scope: int,
         agreeing: int | None = None,
     ) -> None:
-        """`agreeing` says how many owners of each set must agree, like R. With None, a majority must report, and may differ."""
+        """Prepares a count in which `agreeing` owners of each set have to agree, like the R of a read. With None, a majority
+        of each set has to report, but need not agree.
+        """
         self._peers = shared.peers
         self._now = shared.now
         topology = shared.topology
@@ -211,7 +215,9 @@ class _Count:
         return not self.census.unsettled
 
     def _ask_owners(self, *, waits: bool) -> None:
-        """Asks the owners of unsettled sets that owe no answer. With `waits`, a first count awaits pending transactions (R21)."""
+        """Sends the request to count to the owners of the unsettled sets, except to those whose answer is still outstanding.
+        With `waits`, an owner that has not counted yet first waits for its pending transactions (R21).
+        """
         me = self._peers.me
         buckets = self._counted_buckets
         owners = {owner for replicas in self.census.unsettled.values() for owner in replicas.serving}
@@ -226,9 +232,10 @@ class _Count:
             self._reporter.report(buckets, self._epoch, me in waiting, self._questions[me].take)
 
     def _collect(self, until_ms: float, *, is_last: bool, early: Callable[[], None] = lambda: None) -> None:
-        """Collects reports until all sets are settled, or until `until_ms`. With `is_last`, this node's own may take longer.
+        """Adds arriving reports to the census until all sets of owners are settled, or until the time `until_ms`.
 
-        `early` is called with this node's own report if the census then has preliminary figures for all sets, and still waits.
+        With `is_last`, it waits for this node's own report even beyond that time. It calls `early` when that report arrives,
+        if each set then has a preliminary count, but more reports are awaited.
         """
         me = self._peers.me
         census = self.census
@@ -316,7 +323,9 @@ class _Reporter:
         return True
 
     def _count(self, job: Job, buckets: list[Bucket]) -> Report:
-        """Reports on each set of owners that includes this node, unless the store has yet to count one of its slots."""
+        """Counts this node's keys in `buckets`, and returns a report with a sample for each set of owners that includes this
+        node. A set is left out if the store has yet to count one of its slots.
+        """
         store = self._store
         topology = self._topology
         for _ in range(SETTLE_STEPS_MAX):

@@ -63,8 +63,8 @@ class KeyLister:
         self._peers.post(link, encode(structs.replace(listed, id=request_id)))
 
     def list_keys(self, question: messages.Scan, then: Callable[[ScanReply], None]) -> bool:
-        """Lists the keys for a page, and calls `then` with a reply whose id is 0. Returns False instead
-        if the store is too busy.
+        """Lists this node's keys for the scan request `question`, and calls `then` with the reply, whose id is left 0.
+        Returns False, without calling `then`, if the store is too busy.
         """
         prefix = question.bucket
         start = question.start
@@ -114,8 +114,10 @@ class KeyLister:
     def _with_pending(
         self, question: messages.Scan, groups: Iterable[tuple[bytes, bytes]], listed: ScanReply
     ) -> ScanReply:
-        """Appends the keys that pending transactions are about to change. They have no verdict, so the coordinator reads them,
-        and thereby waits for the transaction (R21). If they are too many for a page, the reply covers a shorter range.
+        """Returns the reply `listed`, extended by the keys that pending transactions are about to change (R21).
+
+        The coordinator has to read these keys, and so waits for the transactions. If they overflow a page, the reply's range
+        shrinks.
         """
         end = listed.end
         count = max(1, min(question.limit, self.count_max))

@@ -156,8 +156,10 @@ class NameRound:
             self._listings.add(question.peer, listed)
 
     def _ask_more(self, unmet: list[Need], extra: int = 0, *, needs_extra: bool = False) -> None:
-        """Asks further owners, until those that have answered or are being asked exceed each need by `extra`. Raises
-        ReadNotAnswered if too few are left for the need itself, or with `needs_extra` for the extra ones.
+        """Asks further owners, until each `unmet` need has enough owners that have answered or are being asked, plus `extra`.
+
+        Raises ReadNotAnswered if too few owners are left to meet a need. With `needs_extra`, the extra owners are required,
+        too.
         """
         for need in unmet:
             expected = self._answers(need) + len(self._questions.keys() & need.owners)

@@ -118,7 +118,9 @@ class NamedSlots:
         return listed
 
     def name(self, slots_by_primary: Mapping[NodeId, int]) -> None:
-        """Tells each member its slots in a map. Those with a link are told before the client gets the map."""
+        """Tells each member for which slots a client's map names it as the primary. If the member has a link, the message
+        leaves before the client gets the map.
+        """
         for member, slots in slots_by_primary.items():
             if member == self._peers.me:
                 self._keep(slots)
@@ -144,14 +146,16 @@ class NamedSlots:
         self._lapsed = [(wall_ms, left) for wall_ms, lapsed in self._lapsed if (left := lapsed & ~slots)]
 
     def _go_on(self) -> float:
-        """Reviews, tells and saves the named slots, as after a change of the members. Returns when to run again."""
+        """Updates this node's named slots, sends other members theirs, and saves any changes. Returns when to run again."""
         if self._topology.formed and self._peers.me in self._topology.members:
             self._review()
         self._tell()
         return self._save_changes()
 
     def _review(self) -> None:
-        """Lets the slots lapse that have another primary, and adds those that may have been named without a message."""
+        """Lets the named slots lapse whose primary is now another node. It also names the slots that a client may expect here
+        although no message said so: lapsed slots that have come back, and all slots if this member may have an old address.
+        """
         topology = self._topology
         if self._is_new and topology.former:
             self._add(EVERY_SLOT)

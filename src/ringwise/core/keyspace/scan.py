@@ -185,7 +185,9 @@ class _NameFinder:
         return last << POSITION_BITS, needs
 
     def _ask(self, end: int, needs: list[Need], delay_ms: float = 0.0, *, must_hedge: bool = False) -> Listings | None:
-        """Runs one round, as `NameRound.run` does. The answers may take `delay_ms` longer than usual before it hedges."""
+        """Asks the owners once for their keys up to the position `end`, and returns the result of `NameRound.run`. It waits
+        `delay_ms` longer than usual before it asks a further owner.
+        """
         bucket, start, count, _, pattern, is_judged = self._query
         request_id = self._peers.next_id()
         epoch = self._topology.epoch
@@ -280,8 +282,8 @@ class _PageReader:
             self._reads.get(key, level, reads, index, bucket)
 
     def _read_copies(self, keys: list[bytes], reads: _Reads, index: int, error: Failure) -> None:
-        """Reads a key from the owners' copies after an `error`, unless these may lack the change of a
-        pending transaction (R21).
+        """Reads a key again without Paxos, after its linearizable read has failed with `error`. If a pending transaction may
+        be changing the key, it reports the error instead, because the owners' copies may lack that change (R21).
         """
         key = keys[index]
         level = self._query.level

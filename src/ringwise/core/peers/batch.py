@@ -39,7 +39,9 @@ OPEN, AWAITS_LOG, SENT = BatchState  # a global is found faster than a member of
 
 
 class _Quorum(Struct, eq=False):
-    """The first fields of a batch. Batches are structs, which are made in C, because a lone operation pays for a whole batch."""
+    """The base class of a batch, with the fields that say how many answers it needs, and from whom. It is a struct, because
+    these are quick to create, and even a single operation needs a batch.
+    """
 
     replicas: Replicas  # of the first operation
     need: int  # how many answers each operation needs
@@ -136,8 +138,8 @@ class BatchRequest[B: "QuorumBatch[Any]"](Struct, Request, eq=False):
         return [self.ordinals[at] if 0 <= at < len(self.ordinals) else -1 for at in places]
 
     def count_answer(self, peers: Peers, ordinals: Sequence[int]) -> Sequence[int]:
-        """Notes the peer's answer for `ordinals`, or for all if that is empty, and returns the new
-        ones. The last ends the request.
+        """Notes that the peer has answered for `ordinals`, or for all if that is empty. Returns those not answered before.
+        The request ends when every ordinal has its answer.
         """
         # hot path
         if not ordinals and self.missing is None:

@@ -45,7 +45,9 @@ def encode_chunk(
 
 
 def encode_rows(rows: Sequence[Row], offered: Container[int] = ()) -> bytes:
-    """Encodes one or more writes, with a delta for a large record where possible, and a stub for the `offered` ordinals."""
+    """Encodes one or more writes as a chunk. A large record is sent as a delta where possible. The rows at the ordinals in
+    `offered` carry only a stub, with which the receiver fetches the record.
+    """
     slots, row_keys, bases, records = zip(*rows, strict=True)
     if not offered and {bytes}.issuperset(map(type, records)):
         return encode_chunk(slots, row_keys, bases, records)

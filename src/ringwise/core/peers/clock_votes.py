@@ -56,7 +56,9 @@ class Vote(NamedTuple):
 
     @property
     def is_lost(self) -> bool:
-        """Returns whether a majority is behind this clock, or a majority is ahead of it."""
+        """Returns whether this machine's clock is outvoted: a majority of the clocks is behind it, or a majority is ahead of
+        it.
+        """
         return self.is_majority(self.behind) or self.is_majority(self.ahead)
 
     @property
@@ -80,10 +82,10 @@ class ClockVotes:
         self._doubtful: dict[NodeId, Reading] = {}
 
     def note(self, new: Reading) -> bool:
-        """Takes a new measurement. Returns False if it counts only when the next one confirms it.
+        """Records a new measurement of a peer's clock, and returns whether it was accepted.
 
-        A node reads its clock when a turn begins, so in a long turn it tells an old time. That looks like a clock that was
-        set, but no turn lasts for `far_ms`.
+        A jump of up to `far_ms` is accepted only when the next measurement confirms it. The peer may merely have been in a
+        long turn, during which it tells the time at which that turn began.
         """
         old, doubtful = self.readings.get(new.node, new), self._doubtful.pop(new.node, None)
         gap_ms = new.gap_ms(old)
@@ -102,7 +104,9 @@ class ClockVotes:
         return Vote.of(Reading(own_ms, 0.0, self._topology.me), others, max(1, len(members)), limit_ms)
 
     def of_machines(self, own_ms: float, limit_ms: float) -> Vote:
-        """As `of_members`, but each machine has one vote if there are three or more."""
+        """Returns the vote on this machine's clock with one vote for each machine, or for each member if there are fewer than
+        three machines. The arguments are those of `of_members`.
+        """
         machines = self.machines()
         if len(machines) < 3:
             return self.of_members(own_ms, limit_ms)
@@ -111,7 +115,9 @@ class ClockVotes:
         return Vote.of(Reading(own_ms, 0.0, me), others, len(machines), limit_ms)
 
     def _reading_of(self, nodes: list[NodeId]) -> Reading | None:
-        """Returns the clock of the machine of these members, always under the name of the first, or None if it is unknown."""
+        """Returns the median measurement of the members `nodes`, which share a machine, or None if none of them was measured.
+        The result carries the id of the first member, which stands for the machine.
+        """
         known = [self.readings[node] for node in nodes if node in self.readings]
         # The clock may have been set since other processes went down.
         running = [each for each in known if self._peers.is_up(each.node)]

@@ -196,8 +196,8 @@ class CopyGuard:
     # -- new members
 
     def apply_topology(self) -> None:
-        """Sends each new member the last disk marks of all, before it learns that it has joined. A new
-        member adopts them instead.
+        """Sends the last known disk marks to each member that is new in the topology, before that member learns that it has
+        joined. If this node is the new member, it adopts the disk marks that it has received.
         """
         new = self._disk_marks.apply_topology()
         was_member = self._is_member
@@ -216,10 +216,11 @@ class CopyGuard:
             self._admission = link.peer, message
 
     def _take_first_disk_marks(self) -> None:
-        """Adopts the disk marks that the admitting member has sent, which come first because a seed may run on a copy.
+        """Adopts the other members' disk marks, when this node has just become a member.
 
-        That message may be lost, so missing ones are taken from the peers' Hellos, the newest epoch first. A Hello is skipped if
-        it is forked from that of a peer whose epoch is at least as new.
+        The message of the admitting member is used first, because a seed may run on a copy. Disk marks that are still missing
+        come from the peers' Hellos, newest epoch first. A Hello is skipped if it is `Forked` from that of a peer with no
+        older epoch.
         """
         if self._admission is not None:
             (peer, message) = self._admission
@@ -236,10 +237,12 @@ class CopyGuard:
                 self._adopt(node, lineage.known, process.origin.linked)
 
     def _adopt(self, peer: NodeId, known: dict[NodeId, DiskMark], linked: dict[NodeId, bytes]) -> None:
-        """Adopts the missing disk marks from those that `peer` knows, and breaks the links of members that then look like copies.
+        """Adopts the disk marks that `peer` knows and this node lacks, and breaks the links of members that then look like
+        copies.
 
-        Such a member has another process than the one that is `linked` to the peer, or else its Hello lacks the disk mark. That
-        Hello may just be older, so the next one is judged anew.
+        A member looks like a copy if the peer is `linked` to another process of it. If the peer has no link to the member,
+        the test is whether its Hello lacks the disk mark. That Hello may just be older, so the member's next Hello is judged
+        anew.
         """
         for member, disk_mark in self._disk_marks.adopt(known).items():
             process = self._processes.get(member)
@@ -273,9 +276,10 @@ class CopyGuard:
         return Outdated(me, topology.name_of(me)) if member == me else None
 
     def _may_be_overtaken(self, peer: NodeId, origin: Origin) -> bool:
-        """Returns whether a Hello may lack its sender's last disk mark only because that has overtaken it on another link.
+        """Returns whether the peer's Hello may be harmless although it lacks the peer's last disk mark, which may just have
+        arrived first over another link. That is so if the disk mark is recent, and the peer's process has not changed.
 
-        A machine that is restored with its memory keeps its process id, and passes at first. But it sends no new disk marks.
+        A machine that is restored with its memory passes this test only at first, because it sends no new disk marks.
         """
         process = self._processes.get(peer)
         now = self._peers.now

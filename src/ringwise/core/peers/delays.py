@@ -59,7 +59,9 @@ class _Samples(Receiver):
         self._peers.end_in_background(self.link.peer, self._id)
 
     def take(self) -> None:
-        """Adds the last probe's round-trip time or its wait so far as a sample. If it was answered, prepares the next probe."""
+        """Records the last probe's round-trip time as a sample, or the time waited so far if the probe is unanswered. After
+        an answer, it prepares the next probe.
+        """
         now_ms = self._peers.now.now_ms
         if self._id:
             self.delays_ms.append(min(self._answered_ms, now_ms) - self._asked_ms)
@@ -78,12 +80,14 @@ class _Samples(Receiver):
 
     @property
     def stalls(self) -> int:
-        """Returns how many samples are as slow as a probe that has lost a packet."""
+        """Returns how many samples took at least STALL_MS, the time that TCP needs to resend a lost packet."""
         return sum(each >= STALL_MS for each in self.delays_ms)
 
     @property
     def frequent_ms(self) -> float:
-        """Returns the greatest round-trip time that SLOW_SAMPLES samples and a recent one reach, or 0 with too few samples."""
+        """Returns the delay that the peer often has: the greatest round-trip time that at least SLOW_SAMPLES samples reach.
+        It is capped by the slowest recent sample, and is 0 if there are too few samples.
+        """
         delays_ms = list(self.delays_ms)
         if len(delays_ms) < SLOW_SAMPLES:
             return 0.0
@@ -146,8 +150,8 @@ class PeerDelays:
             self._samples[peer] = _Samples(self._peers, links[peer])
 
     def _witnesses(self) -> list[NodeId]:
-        """Returns one member on each of a few other machines here. Members on this machine count only
-        if there is no other one.
+        """Chooses the witnesses: one member on each of a few other machines in this data centre. Members on this machine are
+        chosen only if there is no other machine.
         """
         members = self._topology.members
         nearby = {node: machine_of(members[node]) for node in members if node not in self._topology.distant}

@@ -199,8 +199,8 @@ class DiskMarks:
             self._changed.notify()
 
     def _go_on(self) -> float:
-        """Tells the last disk mark, ends the calls of `publish` that are done, and begins a due save.
-        Returns when to run again.
+        """Tells the peers this node's last disk mark, calls back each `publish` that is complete, and begins a save if one is
+        due. Returns when to run again.
         """
         peers = self._peers
         now_ms = self._peers.now.now_ms
@@ -225,9 +225,10 @@ class DiskMarks:
         return self._save_ms if now_ms < self._save_ms < self._tick_ms else self._tick_ms
 
     def _next_witnesses(self) -> list[Link]:
-        """Returns the *witnesses* of the next disk mark's run, the links that stood when the run began, or [] if it has to wait.
+        """Returns the witnesses for this node's next disk mark, or [] if no disk mark may be made now.
 
-        The present run goes on if a witness has answered since the last disk mark. A new one needs all old witnesses to be down.
+        The *witnesses* of a run are the links that stood when it began. The run goes on if a witness has answered since the
+        last disk mark. A new run, with new witnesses, may begin only when all old witnesses are down.
         """
         peers = self._peers
         if any(self._answered.get(link.peer) is link for link in self._witnesses):

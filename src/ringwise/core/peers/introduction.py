@@ -49,7 +49,9 @@ class Introduction:
         return any(member.address == address for member in self._topology.members.values())
 
     def note_seed(self, hello: Hello) -> None:
-        """Remembers the process of a seed, and those to which it has links. An established seed is an introduction."""
+        """Remembers, from a seed's Hello, the seed's process and the processes to which it has links. If the seed is an
+        established member, the wait for an introduction ends.
+        """
         if hello.origin is not None and hello.node != self._member.id:
             self._known_to_seeds[hello.node] = {hello.origin.process, *hello.origin.linked.values()}
             self.admits(hello)
@@ -60,8 +62,8 @@ class Introduction:
             self._is_required = False
 
     def admits(self, hello: Hello) -> bool:
-        """Returns whether this node may link with the sender of a Hello. An established member that a
-        seed knows is an introduction.
+        """Returns whether this node may link with the sender of a Hello. While an introduction is pending, an established
+        member is admitted only if it is a seed or has a link to a seed, which also ends the wait.
         """
         if not self.is_pending or hello.origin is None or not self._is_established(hello):
             return True
@@ -70,8 +72,8 @@ class Introduction:
         return not self._is_required
 
     def _is_established(self, hello: Hello) -> bool:
-        """Returns whether another established member has sent the Hello. One at another member's
-        address counts if it has links.
+        """Returns whether the sender of the Hello is another member that runs at its address in the topology. A sender at the
+        address of a different member counts, too, if it has links to peers.
         """
         if hello.origin is None or not hello.cluster or hello.node == self._member.id:
             return False

@@ -94,8 +94,8 @@ class KeptReplies:
         self.kept.pop(ticket_in(ticket).name, None)
 
     def serve(self, link: Link, message: GetPiece) -> None:
-        """Sends the next piece, or an error if the reply is gone. A request for any other piece only
-        keeps the reply for longer.
+        """Answers a GetPiece with the next piece of a kept reply, or with an error if the reply is gone. If the request names
+        another piece than the next, nothing is sent, but the reply is kept for longer.
         """
 
         def send(piece: bytes | Failure) -> None:

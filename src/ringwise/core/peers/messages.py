@@ -37,7 +37,7 @@ WIDE, ONE_DATACENTER, FEW_OWNERS = SPANS = range(3)
 
 
 class _Message(msgspec.Struct, array_like=True, frozen=True):
-    """Each subclass with a tag travels in a frame of its own."""
+    """The base class of the messages between nodes. Each subclass with a tag travels in a frame of its own."""
 
 
 class _Request(_Message, frozen=True):
@@ -119,7 +119,7 @@ class _Spanned(_Request, frozen=True, kw_only=True):
 
 
 class Write(_Spanned, frozen=True, tag=2):
-    """States of keys, which the receiver merges into its own. `stamp` is at least that of every version inside."""
+    """Asks the receiver to merge these states of keys into its own. `stamp` is at least that of every version inside."""
 
     stamp: int
     chunk: bytes
@@ -127,7 +127,7 @@ class Write(_Spanned, frozen=True, tag=2):
 
 
 class Sets(Write, frozen=True, tag=113):
-    """Plain SETs that wait for a majority."""
+    """A `Write` whose records all come from plain SETs that wait for a majority."""
 
 
 class SyncedWrite(Write, frozen=True, tag=114):
@@ -142,9 +142,9 @@ class SpareWrite(Write, frozen=True, tag=115):
 
 
 class WriteReply(Answer, frozen=True, tag=3):
-    """The ordinals that the replica has merged and logged, and synced if the sync mode says so.
+    """Answers a `Write` with the ordinals that the replica has merged and logged, and synced if the sync mode says so.
 
-    `higher` has (ordinal, the greatest stamp of the key) if the newest version is another one than that of the write (V5).
+    `higher` has (ordinal, the greatest stamp of the key) for each key whose newest version is not that of the write (V5).
     """
 
     ordinals: list[int]
@@ -173,7 +173,7 @@ class RelayReply(Answer, frozen=True, tag=29):
 
 
 class Read(_Request, frozen=True, tag=4):
-    """Asks for states of keys that differ from the asking node's, which sends digests of its own."""
+    """Asks for the records of some keys. It has the digests of the sender's copies, so only differing records come back."""
 
     synced: bool  # answer only with durable states: in sync mode `batch` (R3), and of linearizable keys (R7)
     slots: list[int]
@@ -189,7 +189,7 @@ class FallbackRead(Read, frozen=True, tag=127):
 
 
 class ReadReply(Answer, frozen=True, tag=5):
-    """The ordinals that were read. Those that are not in `differing` have the state of the digest."""
+    """Answers a `Read` with the ordinals that were read, and the records that differ from the digests in the request."""
 
     ordinals: list[int]
     differing: list[tuple[int, bytes]]
@@ -262,7 +262,7 @@ class Outcome(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ForwardReply(Answer, frozen=True, tag=7):
-    """Outcomes of a Forward. There may be several such answers."""
+    """Carries the outcomes of some operations of a `Forward`. One `Forward` may get several such answers."""
 
     outcomes: list[Outcome]
     refused: int  # 0, or why all of it was refused
@@ -302,7 +302,9 @@ class Scan(_Request, frozen=True, tag=8):
 
 
 class ScanReply(Answer, frozen=True, tag=9):
-    """All names that the owner has below `end`, with those of deleted keys and of slots that it has lost."""
+    """Answers a `Scan` with all key names that the owner has below the position `end`. These include deleted keys, and keys
+    of slots that it no longer owns.
+    """
 
     end: int
     keys: list[bytes]
@@ -330,7 +332,9 @@ PARTS = 4  # of a range within one slot, each of 2 ** `part_bits` positions. The
 
 
 class HashesReply(Answer, frozen=True, tag=11):
-    """The hashes in the order of the request. None: a slot that is not shared or not ready, or its leaves."""
+    """Answers `GetHashes` with the hashes in the order of the request. A hash is None if the two nodes do not share its slot,
+    or if the slot's tree is not ready.
+    """
 
     hashes: list[int | None]
     refused: int  # 0, or why there is no answer
@@ -343,7 +347,9 @@ class GetRoots(_Request, frozen=True, tag=240):
 
 
 class RootsReply(Answer, frozen=True, tag=241):
-    """Has two roots for each slot of the request. One that is not known is 0."""
+    """Answers `GetRoots` with two Merkle roots for each slot: the present one, and the one from when the asker left the slot.
+    An unknown root is 0.
+    """
 
     present: list[int]
     handover: list[int]  # The owner had these when the asker left.
@@ -405,7 +411,7 @@ class RowsReply(Answer, frozen=True, tag=261):
 
 
 class GetKeptContents(_Request, frozen=True, tag=300):
-    """Asks for a piece of the table of contents of the snapshot that keeps a flush (core/undo/kept_rows.py)."""
+    """Asks for a piece of the table of contents of a snapshot, which was kept to undo a flush (core/undo/kept_rows.py)."""
 
     flush: int
     offset: int
@@ -417,7 +423,7 @@ class KeptContents(Answer, frozen=True, tag=301):
 
 
 class GetKeptRows(_Request, frozen=True, tag=302):
-    """Asks for the next rows of some sections of that snapshot, from a storage key on."""
+    """Asks for the next rows, from a storage key on, of some sections of a snapshot that was kept to undo a flush."""
 
     flush: int
     sections: list[bytes]
@@ -440,7 +446,7 @@ class Gossip(_Message, frozen=True, tag=14):
 
 
 class Time(_Message, frozen=True, tag=23):
-    """Asks for the wall clock with `wall_ms` 0. The answer repeats `sent_ms` (core/peers/clock_skew.py)."""
+    """Asks a peer for its wall clock if `wall_ms` is 0, and otherwise answers such a question (core/peers/clock_skew.py)."""
 
     sent_ms: float  # the monotonic clock of the asking node
     wall_ms: int = 0
@@ -481,7 +487,7 @@ class FeedBatch(msgspec.Struct, array_like=True, frozen=True):
 
 
 class FeedFrame(_Message, frozen=True, tag=50):
-    """Subscriptions and messages, and the acknowledgement of those of the receiver (core/pubsub/feed.py)."""
+    """Carries changes of subscriptions and published messages, and acknowledges the receiver's (core/pubsub/feed.py)."""
 
     session: int
     run: int  # when the sender started
@@ -495,7 +501,7 @@ class FeedFrame(_Message, frozen=True, tag=50):
 
 
 class ShareScripts(_Request, frozen=True, tag=70):
-    """Texts of scripts, and the SHA-1 of those that the sender lacks (core/peers/scripts.py)."""
+    """Gives the receiver the texts of scripts, asks for texts by their SHA-1, or flushes its cache (core/peers/scripts.py)."""
 
     flush: bool  # the receiver forgets all that it has
     loaded: list[bytes]
@@ -507,7 +513,7 @@ class ScriptsReply(Answer, frozen=True, tag=71):
 
 
 class Connections(msgspec.Struct, array_like=True, frozen=True):
-    """Connections of clients that match all of this, and what to do with them (server/commands/connection/clients.py)."""
+    """A filter on client connections, with the `action` to take on those that match (server/commands/connection/clients.py)."""
 
     action: str
     ids: list[int] | None = None  # one of these
@@ -559,7 +565,7 @@ class CheckTombstones(_Request, frozen=True, tag=15):
 
 
 class CheckReply(Answer, frozen=True, tag=16):
-    """The ordinals that this owner agrees to drop."""
+    """Answers `CheckTombstones` with the ordinals of the tombstones that this owner agrees to drop."""
 
     ordinals: list[int]
     refused: int  # 0, or why there is no answer
@@ -582,7 +588,7 @@ class QuiesceWithout(_Request, frozen=True, tag=140):
 
 
 class LastContact(Answer, frozen=True, tag=141):
-    """Tells what a member's clock and next actor were when it last sent a frame to any of the absent ones."""
+    """Answers `QuiesceWithout`. It has the member's stamp and next actor from when it last sent a frame to an absent member."""
 
     stamp: int
     next_actor: bytes
@@ -599,7 +605,7 @@ class DropTombstones(_Request, frozen=True, tag=19):
 
 
 class DropReply(Answer, frozen=True, tag=20):
-    """The records are removed."""
+    """Answers `DropTombstones`: the records are removed, unless `refused` says why not."""
 
     refused: int  # 0, or why none was removed
 
@@ -617,7 +623,7 @@ class Fetch(_Request, frozen=True, tag=21):
 
 
 class FetchReply(Answer, frozen=True, tag=22):
-    """One page of these parts."""
+    """Answers a `Fetch` with one page of the parts of a large collection that the asking node lacks."""
 
     size: int  # of all pages together
     page: bytes
@@ -636,7 +642,9 @@ class StageChunk(_Request, frozen=True, tag=85):
 
 
 class AmendStaged(_Request, frozen=True, tag=230):
-    """The next chunk of a large copy that is made from an earlier one. An owner without that refuses with LACKING."""
+    """Carries the next chunk of a large copy that is built by changing an earlier copy. An owner that lacks the earlier copy
+    refuses with LACKING.
+    """
 
     slot: int
     row_key: bytes
@@ -662,7 +670,9 @@ class StagedReply(Answer, frozen=True, tag=87):
 
 
 class AcquireLease(_Request, frozen=True, tag=30):
-    """Releases the keys that the sender has leased with a smaller id, and then leases keys (R11). Both by row key."""
+    """Asks an owner for the leases of some keys, after releasing others that the sender has acquired earlier (R11). Both are
+    named by their row keys.
+    """
 
     slots: dict[bytes, int]
     released: dict[bytes, bytes]  # the checksum of what the sender has written, or b""
@@ -699,7 +709,9 @@ class ConfirmReply(Answer, frozen=True, tag=91):
 
 
 class BarrierRequest(_Message, frozen=True, tag=111):
-    """Asks for `BarrierReply`, and that later writes in these slots get greater stamps (R11)."""
+    """Asks an owner to answer when it has acknowledged its earlier writes in these slots, and to give later writes there
+    greater stamps than `stamp` (R11).
+    """
 
     id: int
     stamp: int
@@ -727,7 +739,9 @@ class _AboutStep(_Request, frozen=True):
 
 
 class PrepareStep(_AboutStep, frozen=True, tag=93):
-    """Asks for a promise, and compares records of the group (R12). With NO_BALLOT it only looks, and gets no promise."""
+    """The Paxos prepare of a step (R12). It asks an owner to promise a ballot, and to say which of these records differ from
+    its own. With NO_BALLOT, the owner only compares the records.
+    """
 
     settled: bytes  # the greatest that the sender knows
     row_keys: list[bytes]
@@ -737,7 +751,7 @@ class PrepareStep(_AboutStep, frozen=True, tag=93):
 
 
 class AcceptStep(_AboutStep, frozen=True, tag=94):
-    """The changes of some steps, as a chunk; b"" if there are none."""
+    """The Paxos accept of one or more steps (R12). It carries their changes as a chunk, or b"" if there are none."""
 
     stamp: int
     changes: bytes
@@ -747,8 +761,11 @@ class AcceptStep(_AboutStep, frozen=True, tag=94):
 
 
 class AcceptSteps(_Request, frozen=True, tag=97):
-    """One change for each of some groups. The receiver accepts all or none. They are chosen then, so it also takes them as a
-    Write with this id. Behind the change of a decision, the chunk may have those of the intents that it commits (R17)."""
+    """Asks an owner to accept one change for each of several groups, either all or none.
+
+    Its acceptance makes the changes chosen, so it also applies them as a `Write` with this id. If a change decides a
+    two-phase commit, the changes of the committed intents may follow it in the chunk (R17).
+    """
 
     stamp: int
     names: list[bytes]
@@ -771,8 +788,9 @@ class StepVote(Answer, frozen=True, tag=95):
 
 
 class StepQuestions(_Message, frozen=True, tag=98):
-    """The prepares and accepts of one turn, such as those of the participants of a step across groups (R17). Each gets its
-    own vote."""
+    """Carries several prepares and accepts of one turn together, such as those of a step across groups (R17). Each of them
+    gets its own vote.
+    """
 
     id: int
     questions: list[PrepareStep | AcceptStep]  # either all are synced, or none is
@@ -820,7 +838,9 @@ class SettledStep(NamedTuple):
 
 
 class Settled(_Message, frozen=True, tag=96):
-    """A majority has the changes of these steps as ordinary records. With an id, it is logged, and answered by a StepVote."""
+    """Tells an owner that a majority has the changes of these steps as ordinary records. If `id` is not 0, the owner logs
+    that fact, and answers with a StepVote.
+    """
 
     id: int
     steps: list[SettledStep]
@@ -841,7 +861,7 @@ class Line(NamedTuple):
 
 
 class Awaiting(_Message, frozen=True, tag=60):
-    """The sender's lines for keys of the receiver."""
+    """Tells an owner for which of its keys the sender has blocked commands, with one `Line` for each key."""
 
     lines: list[Line]
     digest: int = 0  # of all of them; it asks whether the receiver has the same
@@ -849,7 +869,7 @@ class Awaiting(_Message, frozen=True, tag=60):
 
 
 class Wake(_Message, frozen=True, tag=61):
-    """The first commands in these lines may try again."""
+    """Tells a node that the first blocked command of each `Line` may try again."""
 
     lines: list[Line]
     digest: int = 0  # of an Awaiting, if the sender has the same lines
@@ -861,7 +881,7 @@ class Wake(_Message, frozen=True, tag=61):
 
 
 class Silent(_Message, frozen=True, tag=120):
-    """The sender has forwarded operations to this node, and hears nothing of it (core/peers/silence.py)."""
+    """Tells the members that `node` answers none of the operations that the sender forwards to it (core/peers/silence.py)."""
 
     node: NodeId
 
@@ -873,7 +893,9 @@ class SlowDisk(_Message, frozen=True, tag=160):
 
 
 class NextMove(_Message, frozen=True, tag=121):
-    """The step of the sender's moves that may follow the document of this epoch (core/rebalancing/scheduler.py)."""
+    """Tells the other new owners which phase of its slot moves the sender is ready for after the document of this epoch, so
+    that one proposal can cover them all (core/rebalancing/scheduler.py).
+    """
 
     epoch: int
     step: str
@@ -920,7 +942,7 @@ WORKING = "WORKING"  # A reply with this code only says that the real one is sti
 
 
 class ParticipantRequest(_Message, frozen=True, tag=122):
-    """From the coordinator of a step across groups to the leaseholder of a participant (core/transactions/)."""
+    """A request from the coordinator of a step across groups to the leaseholder of one of these groups (core/transactions/)."""
 
     id: int
     stamp: int
@@ -948,7 +970,7 @@ class GroupLock(msgspec.Struct, array_like=True):
 
 
 class TakeLock(_Message, frozen=True, tag=150):
-    """Asks an owner for a lock (R20). Without one, it renews that of this transaction."""
+    """Asks an owner to lock some groups for a transaction (R20). If `lock` is None, it renews the transaction's lock."""
 
     id: int
     decision: bytes
@@ -971,7 +993,7 @@ class EndLock(_Message, frozen=True, tag=152):
 
 
 class BucketFull(_Message, frozen=True, tag=124):
-    """What a member has counted (core/keyspace/quotas.py)."""
+    """Tells the members whether a bucket has reached its quota, by the sender's count (core/keyspace/quotas.py)."""
 
     bucket: int
     incarnation: bytes  # as row keys begin

@@ -209,8 +209,11 @@ class Peers:
                 self._queues.discard(peer)
 
     def _has_turn(self, peer: NodeId, request: Request, frame: Frame) -> bool:
-        """Returns whether a queued request may go now, and notes a huge one as under way. Within a data centre, a huge request
-        waits for the answer to the one before, but at most for WAIT_SHARE of a request timeout.
+        """Returns whether a queued request may be sent now. Only a huge request to a peer in this data centre may have to
+        wait.
+
+        It waits for the answer to the previous huge request, for at most WAIT_SHARE of a request timeout, and then takes its
+        place.
         """
         if len(frame) < HUGE_BYTES or peer in self._distant:
             return True
@@ -270,7 +273,9 @@ class Peers:
             self._windows[peer][request.nested].end(request.id)
 
     def waited_ms(self, peer: NodeId, since_ms: float) -> float:
-        """Returns for how long since `since_ms` this node has waited for the peer's last slow answers and its oldest request."""
+        """Returns how much of the time since `since_ms` this node has spent waiting for the peer. It counts the peer's last
+        slow answers, and the oldest request that is still unanswered.
+        """
         oldest = next(iter(self._outstanding.get(peer, {}).values()), None)
         waits = [*self._slow_answers.get(peer, ()), *([(oldest.started_ms, self.now.now_ms)] if oldest else ())]
         total_ms = 0.0
@@ -398,7 +403,10 @@ class Peers:
         return SOON if self._queues else due_ms
 
     def _waits_for_others(self, peer: NodeId, since_ms: float) -> bool:
-        """Returns whether a peer is not late after all: it has answered since `since_ms`, and all older requests are `nested`."""
+        """Returns whether a peer with overdue requests is only waiting for other nodes, and so is not late. It must have
+        answered something since `since_ms`, and all older requests must be `nested`: the peer has to ask others before it can
+        answer.
+        """
         sent_ms = self._windows[peer][False].sent_ms
         return self.heard_ms.get(peer, -inf) >= since_ms and all(
             request.nested or sent_ms(request) >= since_ms for request in self._outstanding[peer].values()

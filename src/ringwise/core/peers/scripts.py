@@ -89,7 +89,9 @@ class Scripts:
         self._crossing[xxh3_64_intdigest(text)] = written_keys
 
     def written_keys(self, text: bytes) -> Sequence[int]:
-        """Returns the indexes of the keys that a script has last written across groups, or () for any other script."""
+        """Returns the indexes of the keys that the script wrote when it last wrote in a step across groups, or () if it never
+        has.
+        """
         return self._crossing.get(xxh3_64_intdigest(text), ())
 
     def load(self, text: bytes, done: Callable[[], None]) -> None:

@@ -13,7 +13,9 @@ from ringwise.core.peers.requests import Peers
 
 
 def sync_topology(peers: Peers, topology: Topology, link: Link, reasons: Container[int]) -> None:
-    """Sends this node's document to a peer that has refused a request as BEHIND, or asks for the peer's after STALE."""
+    """Brings this node or a peer up to date, after the peer has refused a request for these `reasons`. If the peer is BEHIND,
+    it sends the peer this node's document. If the request was STALE, it asks for the peer's document.
+    """
     if BEHIND in reasons and topology.document is not None:
         peers.post(link, encode(Learn(topology.document.encode())))
     if STALE in reasons:

@@ -59,8 +59,8 @@ class Window:
         self._pause_runs = max(0, self._pause_runs - 1)
 
     def is_congested(self, queued_bytes_high: int) -> bool:
-        """Returns whether too many bytes are queued, or unanswered. Only huge requests fill the window three times over, and with
-        several under way, a small request would be delayed at every node that it passes.
+        """Returns whether at least `queued_bytes_high` bytes are queued, or three times the window's size is unanswered. The
+        latter means that several huge requests are under way, which would delay a small request at every node that it passes.
         """
         return self.queued_bytes >= queued_bytes_high or self.sent_bytes >= 3 * self._bytes_max
 

@@ -258,7 +258,9 @@ class Broker:
         return self._config.request_timeout_ms * self._now.slowness
 
     def _check_feeds(self) -> float:
-        """Handles the timeouts of all feeds, and doubts those whose peers have gone or come back. Returns when to run again."""
+        """Handles the timeouts of all feeds, and asks each peer that has gone down or come back for its subscriptions again.
+        Returns when to run again.
+        """
         if not self._feeds and not self._epoch:
             return inf
         self.meet_members()

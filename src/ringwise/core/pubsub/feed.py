@@ -90,8 +90,10 @@ class Feed:
 
     @property
     def is_known(self) -> bool:
-        """Returns whether this node knows all subscriptions that the peer has confirmed to its clients. The peer must have
-        answered the latest question, and this node must have a feed for each member that the peer knew then.
+        """Returns whether this node knows all subscriptions that the peer has confirmed to its clients.
+
+        The peer must have answered the latest request for them, and this node must have a feed for each member that the peer
+        knew.
         """
         return self._answered == self._asked and self.epoch >= self._answer_epoch
 
@@ -189,8 +191,8 @@ class Feed:
             deliver(message, frame.sent_ms - message.at_ms)
 
     def _join(self, frame: FeedFrame) -> bool:
-        """Returns whether a frame belongs to the present session, after switching to a greater one. A
-        restart begins a new one.
+        """Returns whether a received frame belongs to the present session. If the frame's session is greater, this node first
+        switches to it. If the frame shows that either node has restarted, a new session begins, and the result is False.
         """
         if frame.session < self._session:
             self._owes_frame = True
@@ -229,8 +231,8 @@ class Feed:
     # -- sending
 
     def make_batches(self, version: int) -> None:
-        """Moves changes and wanted messages into batches, up to WINDOW_BYTES. `version` counts the
-        changes of own subscriptions.
+        """Packs changes of subscriptions, and the queued messages that the peer wants, into batches until WINDOW_BYTES are
+        unacknowledged. `version` counts the changes of this node's subscriptions.
         """
         room = WINDOW_BYTES - self._unacknowledged_bytes
         while room > 0 and (self._has_news or self._changes or (self._queue and self.is_known)):

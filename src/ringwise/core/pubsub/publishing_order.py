@@ -42,8 +42,8 @@ class PublishingOrder:
         self._waiting: dict[tuple[int, bytes, int], list[Callable[[Leave], None]]] = {}  # one for each connection
 
     def enter(self, key: bytes, level: Level, bucket: Bucket, start: Callable[[Leave], None]) -> None:
-        """Calls `start` under the mutex of the key's group. It runs the step, and then calls its
-        argument with the channels used.
+        """Calls `start` once this node holds the mutex of the key's group. `start` has to run the step, and then to call the
+        function that it was given with the channels on which the step has published.
         """
         name = mutex_name(bucket.group_of(key))
         place = bucket.number, name, level.code

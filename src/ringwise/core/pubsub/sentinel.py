@@ -61,8 +61,9 @@ class Sentinel:
         self._timer.run()
 
     def replica_of(self, named: Member) -> Member:
-        """Chooses a ready node as the replica, and announces the one before as down. It differs from the master `named` if
-        possible, or a client would wait for two timeouts when that node hangs.
+        """Returns a ready node to present as the replica of the master `named`, and announces a previous choice as down.
+
+        The replica differs from the master if possible, or a client would wait for two timeouts when that node hangs.
         """
         members = self._topology.members
         before = self._replica

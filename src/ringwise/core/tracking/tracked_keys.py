@@ -46,7 +46,9 @@ class Tracker(Protocol):
         """Returns the numbers of the buckets in which the client tracks key prefixes (`CLIENT TRACKING ... BCAST PREFIX`)."""
 
     def invalidate(self, bucket: int, key: bytes, checksums: Collection[bytes]) -> None:
-        """Queues an invalidation. `checksums` has that of the key's new record from each owner that has reported the change."""
+        """Queues an invalidation of a key for the client. `checksums` has the new record's checksum from each reporting
+        owner.
+        """
 
     def send(self) -> None:
         """Sends the queued invalidations to the client."""
@@ -295,8 +297,8 @@ class TrackedKeys:
         self._drop_caches(list(self.trackers))
 
     def _drop_caches(self, trackers: list[Tracker]) -> None:
-        """Tells these clients to drop their caches, and sends all prefixes again. Until the nodes have these, changes go
-        unreported, so clients with prefixes then drop their caches once more.
+        """Tells these clients to drop their caches, and sends all tracked prefixes to the members again. Changes go
+        unreported until the prefixes have arrived, so the clients with prefixes are then told a second time.
         """
         self._drop_all(trackers)
         if self._with_prefixes:

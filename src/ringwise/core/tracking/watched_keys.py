@@ -178,8 +178,8 @@ class WatchedKeys:
                 watcher.report(changes)
 
     def _with_checksums(self, row_keys: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
-        """Returns the checksums of these changed keys. One without a record was a collected tombstone, which clients cannot see,
-        and is left out, unless it may have been evicted.
+        """Returns each of these changed keys with the checksum of its record. A key without a record is left out, because
+        clients cannot see the collection of a tombstone. A key of a `memory` bucket stays, since it may have been evicted.
         """
         found = [(row_key, self._store.find(slot_of_row(row_key), row_key)) for row_key in row_keys]
         return [
@@ -216,8 +216,8 @@ class WatchedKeys:
 
 
 def _next_expiry(record: bytes, since_ms: int) -> int:
-    """Returns when the key or one of its fields next expires after `since_ms`, or NEVER. If that would need a disk read, it
-    returns the earliest expiry of all.
+    """Returns when the key or one of its fields next expires after `since_ms`, or NEVER. If finding that would need a disk
+    read, it returns the record's earliest expiry, even if that is before `since_ms`.
     """
     try:
         return without_waiting(expiries_around, record, since_ms).next_ms
