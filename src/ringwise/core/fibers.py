@@ -93,8 +93,10 @@ class Fibers:
             self._idle.append(fiber)
 
     def _new_fiber(self) -> Fiber:
-        """Has a separate greenlet make the fiber. A greenlet inherits the depth of the stack that starts it, so that depth
-        would grow without end if fibers made fibers.
+        """Returns a new fiber, which a separate greenlet makes.
+
+        A greenlet inherits the stack depth of the one that starts it, so that depth would grow without end if fibers made
+        fibers.
         """
         maker = self._maker = self._maker or greenlet(_make_fibers)
         maker.parent = getcurrent()

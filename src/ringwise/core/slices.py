@@ -38,8 +38,9 @@ def pause() -> None:
 
 
 def beside_the_loop[T](work: Callable[[], T], is_long: bool = True) -> T:
-    """Returns the result of `work`, which blocks or cannot pause. Within `Slices.run`, a worker calls it while the fiber
-    waits, so it may use only immutable data.
+    """Calls `work`, which blocks or cannot pause, and returns its result.
+
+    Within `Slices.run`, a worker makes the call while the fiber waits, so `work` may use only immutable data.
     """
     if not is_in_slices():
         return work()

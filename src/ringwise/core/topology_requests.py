@@ -121,7 +121,7 @@ class TopologyRequests:
         is_abandoned: Callable[[], bool] = lambda: False,
         level: Level = QUORUM,
     ) -> None:
-        """Deletes all keys of `bucket`, or of the default bucket. Once `is_abandoned` is true, it is proposed no more (R22)."""
+        """Deletes all keys of `bucket`, or of the default bucket. It stops proposing that once `is_abandoned` is true (R22)."""
         bucket = bucket or self._buckets.home
         number = bucket.number
         self._flush(done, lambda document: flush(document, number), {bucket: level}, bucket.slots, is_abandoned)
@@ -144,7 +144,9 @@ class TopologyRequests:
         slots: range,
         is_abandoned: Callable[[], bool],
     ) -> None:
-        """Proposes a flush, and calls `done` once each of `slots` has a majority with the new document in each data centre."""
+        """Proposes a flush, and calls `done` when a majority of the owners of each of `slots` knows of it, in each data
+        centre.
+        """
         if self._flushes >= FLUSHES_MAX:
             done(Overloaded("flush", FLUSHES_MAX))
             return

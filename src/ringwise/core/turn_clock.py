@@ -161,8 +161,8 @@ class TurnClock:
     def note_standstill(self, ended_ms: float, length_ms: float) -> None:
         """Notes that the process was paused for longer than a request timeout, until `ended_ms` (R22).
 
-        If its machine was frozen, it has lost the requests and the closes of its clients. TCP doubles its waits, so it sends
-        them again within the length of the pause.
+        If its machine was frozen, it has lost the packets by which clients sent requests or closed their connections. TCP
+        doubles its waits, so it resends them within the length of the pause.
         """
         self._pause_began_ms = ended_ms - length_ms
         self.pause_ended_ms = ended_ms
@@ -172,8 +172,10 @@ class TurnClock:
         self.old_input_until_ms = max(self.old_input_until_ms, self.closes_until_ms + RETRANSMISSION_MS)
 
     def note_arrival(self, arrived_ms: float) -> None:
-        """Notes that the system has taken a datagram at `arrived_ms`. If that was well within the last pause, only the process
-        has stood still, and no close of a client was lost.
+        """Notes that the operating system has received a datagram at `arrived_ms`.
+
+        If that was well within the last pause, the machine was not frozen, and has not missed that a client closed its
+        connection.
         """
         if self._pause_began_ms + 2 * self.sleep_ms_max < arrived_ms < self.pause_ended_ms - CLOSE_MS:
             self.closes_until_ms = max(self._earlier_closes_ms, self.pause_ended_ms + CLOSE_MS)
@@ -190,7 +192,7 @@ class TurnClock:
 
     @property
     def slowest_ms(self) -> int:
-        """Returns a wall-clock time like `certain_ms`, but also counts the lag of slow clocks that were corrected since."""
+        """Returns the latest wall-clock time that all members' clocks would have reached, had slow ones not been corrected."""
         return self.wall_ms - (self.lag_ms(0) if self.slow_clocks else self.uncertainty_ms)
 
     def lag_ms(self, written_ms: int) -> int:
@@ -216,7 +218,9 @@ class TurnClock:
         self.begin(self.machine_ms, self.now_ms)
 
     def confirm(self, wall_ms: int, offset_max_ms: int) -> bool:
-        """Accepts an ignored jump if a member's time `wall_ms` is within `offset_max_ms` of the machine's, and says if it did."""
+        """Accepts an ignored jump of the machine's clock if a member's `wall_ms` is within `offset_max_ms`. Returns whether
+        it has.
+        """
         if not self.jumped or abs(self.machine_ms - wall_ms) > offset_max_ms:
             return False
         self._offset_ms = None

@@ -38,13 +38,13 @@ class FailureDomains:
         return len(set(map(self.of(replicas), nodes)))
 
     def neighbours_first(self, replicas: Replicas, nodes: Iterable[NodeId]) -> list[NodeId]:
-        """Moves the nodes on the machines of owners to the front. To use them first keeps the others free for any owner."""
+        """Returns `nodes` with those on the owners' machines first. To use these first keeps the others free for any owner."""
         domain = self.of(replicas)
         of_owners = set(map(domain, replicas.owners))
         return sorted(nodes, key=lambda node: domain(node) not in of_owners)
 
     def with_own_vote(self, replicas: Replicas, nodes: Iterable[NodeId], reading: bool) -> Iterator[NodeId]:
-        """Leaves out the nodes for whose failure domains the live owners count already."""
+        """Returns those of `nodes` that would add a vote, because live owners do not count for their failure domains already."""
         domain = self.of(replicas)
         is_up = self._peers.is_up
         voters = replicas.serving if reading else list(filter(replicas.has_vote, replicas.writers))
@@ -55,8 +55,9 @@ class FailureDomains:
     def in_place_of(
         self, replicas: Replicas, nodes: Iterable[NodeId], owner: NodeId, places: Mapping[NodeId, NodeId]
     ) -> Iterator[NodeId]:
-        """Leaves out the nodes whose failure domains count for another owner than `owner`. `places` maps the fallback nodes
-        that a write already has to the owners that they replace.
+        """Returns those of `nodes` that may replace `owner`, because their failure domains count for no other owner.
+
+        `places` maps the fallback nodes that a write already has to the owners that they replace.
         """
         domain = self.of(replicas)
         taken = {**{node: node for node in replicas.writers if replicas.has_vote(node)}, **places}
@@ -64,7 +65,10 @@ class FailureDomains:
         return (node for node in nodes if domain(node) not in barred)
 
     def own_place(self, replicas: Replicas, owners: Iterable[NodeId], available: Iterable[NodeId]) -> NodeId | None:
-        """Prefers an owner on this node's machine, and then one on whose machine no fallback node is `available`."""
+        """Returns which of `owners` this node should replace as a fallback node, or None if `owners` is empty.
+
+        It prefers an owner on this node's machine, and then an owner on whose machine no fallback node is `available`.
+        """
         domain = self.of(replicas)
         own = domain(self._peers.me)
         served = set(map(domain, available))

@@ -36,7 +36,9 @@ class FallbackCopies:
         self._turn.on(turn_end.UNNEEDED_COPIES, self.drop)
 
     def note_unneeded(self, row_key: bytes, *targets: NodeId) -> None:
-        """Has a copy deleted at the end of the turn, together with the rows of its hints for `targets`."""
+        """Marks a key's copy to be deleted at the end of the turn, together with the rows of its hints for the owners
+        `targets`.
+        """
         self.unneeded.setdefault(row_key, set()).update(targets)
         self._turn.asked |= turn_end.UNNEEDED_COPIES
 
@@ -45,7 +47,7 @@ class FallbackCopies:
         return target in self.unneeded.get(row_key, ())
 
     def reuse_row(self, target: NodeId, row_key: bytes) -> None:
-        """Leaves such a row to a new hint."""
+        """Cancels the deletion of a delivered hint's row, because a new hint for the same owner and key needs that row."""
         self.unneeded[row_key].remove(target)
 
     def forget_buckets(self, prefixes: Container[bytes]) -> None:

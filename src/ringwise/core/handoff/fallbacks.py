@@ -127,7 +127,10 @@ def _candidates(topology: Topology, replicas: Replicas) -> dict[str, NodeId]:
 
 
 def _first_slot(topology: Topology, replicas: Replicas) -> int:
-    """Returns where the walk on the ring begins. All slots of these owners share it, so that their writes share batches."""
+    """Returns the slot from which the ring is searched for the fallback nodes of these owners.
+
+    It is the same for all slots of these owners, so that their writes can share batches.
+    """
     if replicas.datacenter is not None:
         return slot_of(b"".join(replicas.owners))
     return topology.owner_set.index(topology.sets.index(replicas)) if replicas in topology.sets else 0

@@ -70,8 +70,9 @@ class HintLoader:
         self._note_progress()
 
     def _note_failure(self) -> None:
-        """After LOAD_TRIES_MAX failures, the slots of a range are listed one by one. A single slot that fails as often is
-        skipped, and reported.
+        """Counts a failed listing of hints. After LOAD_TRIES_MAX failures, the slots of the range are listed one by one.
+
+        A single slot that fails as often is skipped, and reported.
         """
         self._tries += not self._store.losses.is_salvaging
         if self._tries >= LOAD_TRIES_MAX:

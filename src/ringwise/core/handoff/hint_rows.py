@@ -34,7 +34,9 @@ class HintRows:
         self._log(target + row_key, MARK[record.CHECKSUM], b"")
 
     def delete_some_void(self) -> None:
-        """Deletes the next rows of `void`. A flush may leave a million, which are too many for one turn."""
+        """Deletes the next few rows of hints for flushed buckets (`void`). A flush may leave a million, too many for one
+        turn.
+        """
         if not self.void:
             return
         target, row_keys = self.void[-1]

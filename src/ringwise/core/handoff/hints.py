@@ -148,7 +148,10 @@ class HintedHandoff:
         return min([due_ms, *(self._send_some(hints, earned) for hints in list(self._owners.values()))])
 
     def _send_some(self, hints: OwnerHints, earned: float) -> float:
-        """Does the same for one owner. The rate limit has granted `earned` bytes since the last call."""
+        """Sends one owner as many handovers as the limits allow, and returns when to run again.
+
+        The rate limit has granted `earned` bytes since the last call.
+        """
         owner = self._topology.current_member(hints.target)
         hints.allowance = min(hints.allowance + earned, FRAME_BYTES)
         if owner is None:
@@ -189,7 +192,7 @@ class HintedHandoff:
         return self._send(hints, owner, offers, size) if offers else bool(others)
 
     def _send(self, hints: OwnerHints, owner: NodeId, offers: list[Row], size: int) -> bool:
-        """Returns whether the handover was sent. If not, its keys are queued again, and the handovers to this owner pause."""
+        """Sends `owner` a handover of `offers`, and returns whether it could. If not, it queues the keys again after a pause."""
         row_keys = [row_key for _, row_key, _, _ in offers]
         states = [state for _, _, _, state in offers]
         sequences = [hints.sequences[row_key] for row_key in row_keys]
@@ -280,7 +283,9 @@ class HintedHandoff:
         return self.is_quiescent_without(())
 
     def is_quiescent_without(self, absent: Collection[NodeId]) -> bool:
-        """Returns the same, but ignores the hints for the `absent` members (V12)."""
+        """Returns whether this node has no hints, fallback copies or late writes, apart from hints for `absent` members
+        (V12).
+        """
         has_hints = self.waiting_for().keys() - absent
         return self.ready and not (has_hints or self.copies.unneeded or self._shared.late_writes.keys)
 

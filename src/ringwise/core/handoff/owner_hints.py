@@ -26,10 +26,10 @@ class OwnerHints:
     not_before_ms: float = 0.0
 
     def in_place_of_dropped(self, row_key: bytes) -> list[bytes]:
-        """Returns the hints to keep instead of one for which there is no room.
+        """Returns the row keys of the hints to keep when there is no room for a hint on `row_key`.
 
-        Usually there is none, because repair brings the write (R5). But a write to a `memory` bucket may be evicted by then.
-        So one hint for the whole slot makes the owner evict its copies (S7).
+        Usually there are none, because repair brings the write (R5). But a write to a `memory` bucket may be evicted by then.
+        So it gets one hint for the whole slot, which makes the owner evict its copies there (S7).
         """
         if not is_memory_row(row_key):
             return []

@@ -174,14 +174,19 @@ class Job:
         return questions
 
     def ask_on_same_topology[A: Answer](self, peer: NodeId, message: Message, kind: type[A]) -> PeerQuestion[A]:
-        """Like `ask`, but a refusal because the two nodes have different topology documents does not count as the reply."""
+        """Sends a peer a request, and returns its question, which stays open if the peer refuses for a different topology
+        (T5).
+        """
         request_id: int = message.id  # type: ignore[union-attr]
         question = SameTopologyQuestion(self._asker(), peer, request_id, encode(message), kind, False, False)
         question.send()
         return question
 
     def post(self, peer: NodeId, request_id: int, message: Message) -> Question[Any]:
-        """Sends a message over any link. Its question gets the reply through `Jobs.receive`, and never hears of a loss."""
+        """Sends a peer a request over any link, and returns its question.
+
+        The reply has to be passed to `Jobs.receive`. The question stays open even if the link breaks.
+        """
         self.peers.post_over_any_link(peer, message)
         return PostedQuestion(self._asker(), peer, request_id, self._posted)
 

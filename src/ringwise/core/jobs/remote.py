@@ -36,7 +36,9 @@ class Remote:
     """A job's dialogue with one peer, over one link. The constructor and all methods that wait may raise RemoteFailed."""
 
     def __init__(self, job: Job, peer: NodeId, patience_ms: float, check: Callable[[], None] = lambda: None) -> None:
-        """Each answer may take `patience_ms`. `check` is called after each wait, and may raise RemoteFailed to give up."""
+        """Begins a dialogue in which each answer may take `patience_ms`. `check` runs after each wait, and may raise
+        RemoteFailed.
+        """
         if peer not in job.peers.links:
             raise PeerDown
         self.job = job

@@ -28,7 +28,7 @@ class Routing:
         commands: Callable[[Arguments], Step],
         changed: Callable[[], None],
     ) -> None:
-        """`changed` is called when a bucket gains or loses its key events."""
+        """Builds the protocols of this layer. `changed` is called when a bucket gains or loses its key events."""
         forwarding = replication.forwarding
         self.audience = Audience(shared, broker, forwarding, updates, changed)
         expiry_reads = ExpiryReads(shared, replication.reads, updates, replication.granter)

@@ -16,7 +16,7 @@ from ringwise.core.transfer.staged_copies import StagedCopies
 
 class Transfer:
     def __init__(self, shared: SharedState, is_pending: Callable[[int], bool]) -> None:
-        """`is_pending` tells whether this node has voted for a step in a slot, and does not know the outcome yet."""
+        """Builds the protocols of this layer. `is_pending` tells whether this node has voted for an undecided step in a slot."""
         staged = StagedCopies(shared, is_pending, lambda row_key: row_key in shared.proposals)
         self.copying = Copying(shared, staged)
         self.catch_up = CatchUp(shared, staged)

@@ -30,14 +30,22 @@ class AbandonedWrites:
         self._timer = peers.timers.add(self._release)
 
     def resume(self, sink: Sink, index: int, write: Callable[..., None], /, *given: object, **named: object) -> None:
-        """Calls `write` with the remaining arguments, or gives `sink` the error Abandoned. Either may happen later."""
+        """Calls `write` with the remaining arguments, or gives `sink` the error Abandoned if the client has given the write
+        up.
+
+        While this node cannot tell which is the case, it holds the write, and decides later.
+        """
         if not sink.is_abandoned(index):
             write(*given, **named)
         elif not self.holds(sink, partial(self.resume, sink, index, write, *given, **named)):
             sink.failed(index, Abandoned())
 
     def holds(self, sink: Sink, again: Work) -> bool:
-        """Returns whether an abandoned write is held, to call `again` later. A forwarded one never is: its sender repeats it."""
+        """Holds a write that counts as abandoned only until this node can tell, and returns whether it has. `again` resumes
+        it.
+
+        A forwarded write is never held, because its sender repeats it.
+        """
         if self._now.now_ms >= self._now.closes_until_ms or sink.is_forwarded():
             return False
         self._held.append(again)
@@ -45,7 +53,10 @@ class AbandonedWrites:
         return True
 
     def in_line(self, name: bytes, go_on: Work) -> None:
-        """Lets an operation go on that has waited under `name`, such as a key, unless it has to follow one that is held (B1)."""
+        """Calls `go_on` to resume an operation that has waited under `name`, such as its key.
+
+        If an earlier operation with that name is held, this one is held behind it instead (B1).
+        """
         if name in self._lines:
             self._held.append(go_on)
             return

@@ -122,7 +122,9 @@ class Eviction:
         self._journal.store(slot, row_key, record[:CHECKSUM_BYTES], b"")
 
     def evict_outdated(self, slot: int, row_key: bytes, record: bytes) -> None:
-        """Evicts a record that lacks a write, and names it to the other owners, because it may have reached them in an update.
+        """Evicts a record that lacks a write, and tells the other owners to evict it, too, since an update may have spread
+        it.
+
         An owner that cannot be reached compares its keys when the link is back.
         """
         self.evict(slot, row_key, record)
@@ -143,7 +145,7 @@ class Eviction:
             self.evict(message.slot, row_key, record)
 
     def has_evicted_missed_write(self, row_key: bytes) -> bool:
-        """Returns whether this node has evicted a write for which it still has a hint. The key must have no record here."""
+        """Returns whether this node has evicted a write that another owner has missed, given that the key has no record here."""
         return is_memory_row(row_key) and bool(self._hints_of(row_key) and self._marks.upto(row_key))
 
     def evict_slot(self, prefix: bytes, slot: int, then: Callable[[], None]) -> None:

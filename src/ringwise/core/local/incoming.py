@@ -23,7 +23,7 @@ Put: TypeAlias = Callable[[int, bytes, bytes, bytes], object]
 
 
 def successor(_local: bytes, record: bytes) -> bytes:
-    """Stands in for the merge when `record` is known to include every write of this node's own record."""
+    """Returns `record`. It replaces the merge function when `record` is known to include every write of the local record."""
     return record
 
 

@@ -50,7 +50,11 @@ class Journal:
             self.turn.asked |= turn_end.WAITERS
 
     def note_stored(self, row_keys: Iterable[bytes]) -> None:
-        """Notes which of these stored keys are awaited. Even a plain value matters, because it may replace a stream."""
+        """Notes which of these stored keys are `watched`, so that the clients that wait for them are woken at the end of the
+        turn.
+
+        Even a plain value matters, because it may replace a stream.
+        """
         self.changed.update(dict.fromkeys(filter(self.watched.__contains__, row_keys)))
         self.turn.asked |= turn_end.WAITERS
 

@@ -31,7 +31,9 @@ class _Queue:
 
 
 class LockedGroups:
-    """Each `delays_...` method returns True if the operation has to wait, and then calls `again` later. Hot paths first test
+    """Keeps the locks that are in force at this owner, and queues the operations that they delay.
+
+    Each `delays_...` method returns True if the operation has to wait, and then calls `again` later. Hot paths first test
     `may_delay_steps` or `may_delay_sets`.
     """
 

@@ -67,7 +67,7 @@ class RecordLoader:
         journal: Journal,
         in_line: Callable[[bytes, Callable[[], None]], None],
     ) -> None:
-        """`in_line` lets an operation on a row key go on, in the order of that key (abandoned_writes.py)."""
+        """Takes `in_line`, which resumes an operation on a row key in the order of that key (abandoned_writes.py)."""
         self._in_line = in_line
         self._store = store
         self._dots = dots
@@ -137,7 +137,9 @@ class RecordLoader:
         return record
 
     def records_of(self, rows: Sequence[tuple[int, bytes]]) -> list[bytes]:
-        """Like `record_of` for each (slot, row key) in `rows`, even if the cache is too small to hold them all."""
+        """Returns the present record of each (slot, row key), for which the fiber may wait, even if the cache cannot hold
+        all.
+        """
         # hot path
         records = [*starmap(self._store.find, rows)]
         return self._load_all(rows, records) if None in records else cast("list[bytes]", records)

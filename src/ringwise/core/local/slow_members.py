@@ -108,11 +108,11 @@ class SlowMembers:
             self._keep_order()
 
     def _note_lasting_delays(self, delays_ms: dict[NodeId, float]) -> None:
-        """Updates for how long each member has been delayed with `delays_ms`, the result of one round of probes. The node's
-        status names the suspects that have reached NOTED_AFTER_MS.
+        """Updates for how long each member has been slow, from the `delays_ms` that one round of probes has measured.
 
-        Other rounds do not reset that time, but lower it: a narrow link looks quick once it is asked last, and one that loses
-        packets is quick between its stalls. A node whose witnesses stall adds no time, because the bad link may be its own.
+        The node's status names the suspects that have reached NOTED_AFTER_MS. A quick round lowers that time, but does not
+        reset it: a narrow link looks quick once it is asked last, and a lossy one is quick between its stalls. No time is
+        added while the peers that serve for comparison stall, too, because the bad link may be this node's own.
         """
         can_judge = self._delays.usual_ms <= NOTING_USUAL_MS_MAX and not self._delays.is_stalling
         step_ms = min(self._delays.round_ms, NOTED_ROUND_MS_MAX)

@@ -65,7 +65,9 @@ def serves_cache(row_key: bytes) -> bool:
 
 
 def steps_in(lane: bytes, row: bytes) -> list[tuple[bytes, StoredStep]]:
-    """Returns the (lane, vote) pairs in the row whose key ends with `lane`: one for each group if it is joint, or else one."""
+    """Returns the (lane, vote) pairs in the row whose key ends with `lane`. Only a joint vote gives several, one for each
+    group.
+    """
     step = decode_row(row)
     if not lane.startswith(JOINT):
         return [(lane, step)]
@@ -90,8 +92,9 @@ def with_change(record: bytes, change: bytes) -> bytes:
 
 
 def _as_replaced(record: bytes, patch: bytes) -> bytes:
-    """Returns `record` with the dots of a patch that has arrived after a SET replaced its string, or b"" if none did. From
-    those dots, the node that has made the patch can tell that it need not be repeated (inquiry.py).
+    """Returns `record` with the dots of a patch added, if a SET has replaced the string that the patch was for, or else b"".
+
+    From those dots, the node that has made the patch can tell that it need not be repeated (inquiry.py).
     """
     seen = versions.seen_dots(head := patches.head_in(patch))
     value = versions.newest(records.head_of(record))

@@ -129,7 +129,9 @@ class GivenUpSlots(CopySearch):
             self._brought.add(row_key)
 
     def _has_loaded(self, search: object, row_key: bytes, theirs: bytes) -> None:
-        """Resumes `_differs` at once, because a small cache could evict the record before the search comes back to it."""
+        """Calls `_differs` again as soon as the record is loaded, because a small cache could evict it before the search
+        returns.
+        """
         if search == self._job.purpose and row_key[:BUCKET_BYTES] in self._live:
             self._differs(row_key, theirs)
 

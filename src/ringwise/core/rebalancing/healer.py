@@ -31,7 +31,7 @@ class Healer:
     """Proposes to remove or replace members that stay down. `audit` logs each change first, and may raise Overloaded."""
 
     def __init__(self, shared: SharedState, paxos: Paxos, space: Callable[[], tuple[int, int, int]]) -> None:
-        """`space` returns the free, reserved and stored bytes of this node's disk (S12)."""
+        """Takes `space`, a function that returns the free, reserved and stored bytes of this node's disk (S12)."""
         self._peers = shared.peers
         self._topology = shared.topology
         self._store = shared.store

@@ -50,7 +50,10 @@ def set_delay(document: Document, delay_s: int) -> Document | None:
 
 
 def claimed_by(document: Document, applicant: Member) -> Member | None:
-    """Returns the member of the same data centre that has the name of this empty node, or else its address if it has no name."""
+    """Returns the member whose place the empty node `applicant` asks for, or None.
+
+    That member is in the same data centre, and has the applicant's name, or its address if the applicant has no name.
+    """
     for member in document.members:
         is_meant = member.name == applicant.name if applicant.name else member.address == applicant.address
         if is_meant and member.id != applicant.id and member.dc == applicant.dc:

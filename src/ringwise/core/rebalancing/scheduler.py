@@ -61,7 +61,7 @@ Step: TypeAlias = Callable[[Document, NodeId], Document | None]
 
 
 class _Part(NamedTuple):
-    """What a document asks this node to do. It is looked up once, because a large cluster has thousands of routes."""
+    """This node's tasks in one topology document. They are looked up once, because a large cluster has thousands of routes."""
 
     epoch: int
     taken_over: list[Replicas]  # it answers reads, and the earlier owner still gets the writes
@@ -81,8 +81,8 @@ class Rebalancing:
         given_up: GivenUpSlots,
         when_quiescent: Callable[[Callable[[], None]], None],
     ) -> None:
-        """`when_quiescent` calls back once this node has no data or hints that others may lack. A node that leaves waits for
-        that.
+        """Takes `when_quiescent`, which calls back once this node has no data or hints that others may lack, so that it may
+        leave.
         """
         self._shared = shared
         self._peers = shared.peers
@@ -160,7 +160,10 @@ class Rebalancing:
         return None
 
     def _tell(self, document: Document, step: Step) -> None:
-        """Announces a joint step once to the other new owners. If the proposer misses it, the step goes into a later document."""
+        """Tells the other new owners this node's next step, once, if it is one of JOINT_STEPS, which can share a document.
+
+        If the node that proposes misses the message, the step goes into a later document.
+        """
         move = NextMove(document.epoch, step.__name__)
         is_new = self._next_moves.get(self._peers.me) != move
         if is_new and move.step in JOINT_STEPS:
@@ -187,12 +190,8 @@ class Rebalancing:
     def _is_disputed(self, late_write: bytes) -> bool:
         """Returns whether a late write keeps this node, as a new owner, from finishing the copy of that write's slot (R7).
 
-        A *late write* is an ordinary write that has reached a key after the key became linearizable. A node stores such a
-        write in a separate row until it has handed the write over for a decision by consensus. `late_write` is the key of
-        that row.
-
-        The write blocks the copy if this node's record of the key is tentative, or is not in memory and so may be tentative.
-        Returns False if too few owners are left to decide about the write without this node.
+        `late_write` is the key of the row that holds the write. It blocks the copy if this node's record of the key may still
+        be undecided (`is_tentative`), or is not in memory, and if the owners without this node are enough to decide.
         """
         row_key = written_row(late_write)
         slot = slot_of_row(row_key)
@@ -205,8 +204,9 @@ class Rebalancing:
         return record is None or is_tentative(record)
 
     def _stays(self, document: Document) -> bool:
-        """Returns whether this node is declared lost, but has reached a majority of the voters for BACK_MS. Each call
-        measures that.
+        """Returns whether this node should keep its place although it is declared lost.
+
+        It should once it has reached a majority of the voters for BACK_MS. Each call updates that measurement.
         """
         if self._peers.me not in document.lost or sum(map(self._peers.is_up, document.voters)) < document.majority():
             self._back_ms = None
@@ -261,11 +261,11 @@ class Rebalancing:
         self._timer.wake()
 
     def _is_known(self, replicas: Replicas, *, by_majority: bool = False) -> bool:
-        """Returns whether enough of the earlier owners have the last change of owners. If not, it asks the others for their
-        epochs.
+        """Returns whether enough of the earlier owners have the document with the last change of owners.
 
-        By default, those without the document must be fewer than a majority. With `by_majority`, a majority must have it,
-        which overlaps every majority even after one owner has left. The same must hold within this node's data centre (T7).
+        If not, it asks the others for their epochs. By default, it is enough that fewer than a majority lack the document.
+        With `by_majority`, a majority must have it, which overlaps every majority even after one owner has left. The same
+        must hold within this node's data centre (T7).
         """
         local = self._topology.part(replicas, self._topology.datacenter)
         return self._is_known_to(replicas, by_majority) and self._is_known_to(local, by_majority)

@@ -100,8 +100,9 @@ class SlotProofs:
     # -- the node that has left
 
     def prove(self, job: Job, roots: dict[int, int], proved: dict[int, int]) -> None:
-        """Adds to `proved` each slot of `roots` whose root a live owner has or had. No root may be 0. Raises RemoteFailed,
-        after which the slots that were proved until then stay.
+        """Asks the live owners for proofs of the slots in `roots`, and adds each proved slot with its root to `proved`.
+
+        `roots` has this node's Merkle roots, none of them 0. If it raises RemoteFailed, the slots proved until then stay.
         """
         assert all(roots.values()), "a root of 0 proves nothing, because it also stands for an unknown one"
         topology = self._topology

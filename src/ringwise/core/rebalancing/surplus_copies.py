@@ -59,7 +59,7 @@ PROMISES_MAX = 2_000  # To find the slots of more hints and late writes would ho
 
 @dataclass(slots=True)
 class _Proofs:
-    """Has the result of the questions to the owners."""
+    """The slots that this node may drop, because an owner has or had the same Merkle root."""
 
     # This was the last change of the owners before the first question. The node did not store the slots then.
     epoch: int
@@ -73,7 +73,9 @@ class SurplusCopies(CopySearch):
     def __init__(
         self, shared: SharedState, hints: HintedHandoff, proofs: SlotProofs, voted_slots: Callable[[], list[int] | None]
     ) -> None:
-        """`voted_slots` returns the slots in which this node keeps votes (R12), or None if it does not know them yet."""
+        """Takes `voted_slots`, which returns the slots in which this node keeps votes (R12), or None if they are not known
+        yet.
+        """
         super().__init__(shared)
         self._hints = hints
         self._proofs = proofs
@@ -136,7 +138,9 @@ class SurplusCopies(CopySearch):
                 self._job.sleep(RETRY_MS)
 
     def _drop_some(self, slots: list[int]) -> list[int]:
-        """Asks for proofs, and drops the proved slots that are free. Returns the slots that are worth another try."""
+        """Asks for proofs of the slots whose records nothing needs, and drops the proved ones. Returns the slots to try
+        again.
+        """
         tree = self._store.tree
         free = self._free_among(slots)
         roots = {slot: tree.roots[slot] for slot in free if tree.roots[slot]}

@@ -58,7 +58,7 @@ class Round:
     """One round of anti-entropy, which compares this node with its peers in random order."""
 
     def __init__(self, shared: SharedState, repair: AntiEntropy, report: RoundReport | None) -> None:
-        """`report` collects the slots that were not compared. It is None unless an operator has asked for the round."""
+        """Sets up a round. `report` collects the slots that were not compared, and is None unless an operator has asked."""
         self._shared = shared
         self._peers = shared.peers
         self._topology = shared.topology
@@ -122,7 +122,7 @@ class Round:
         """Notes that a peer lacks a cached key, and evicts this node's copy once a majority of some data centre lacks it.
 
         That majority may have acknowledged a later write, evicted the key, and lost the hint for this node (S7). A
-        linearizable key is never evicted, nor is a record above the bucket's mark.
+        linearizable key is never evicted, nor is a record that is newer than all that its bucket has evicted.
         """
         lacking = (*self._lacking.get(key.local, ()), peer)
         self._lacking[key.local] = lacking
@@ -191,8 +191,9 @@ class PeerRepair:
             self._remote.pause()  # a page takes a millisecond or two
 
     def _take(self, found: Finding) -> None:
-        """Queues the differing keys of a finding, exchanges those that are due, and waits for the budget of background work
-        (S5).
+        """Queues the keys that a comparison has found to differ, and exchanges those that are due.
+
+        It then waits until the budget of background work allows more (S5).
         """
         self._tally.differing += found.copied
         if found.left_out:
@@ -235,8 +236,10 @@ class AntiEntropy:
         holds_up: Callable[[NodeId], bool],
         convert: Callable[[bytes], None],
     ) -> None:
-        """`holds_up` is passed to `HashResponder`. `convert` gets the row key of a linearizable key whose copies cannot be
-        merged, so that consensus makes them equal (V10).
+        """Sets up anti-entropy. `holds_up` tells whether a peer must not get keys yet (see `HashResponder`).
+
+        `convert` gets the row key of a linearizable key whose copies cannot be merged, so that consensus makes them equal
+        (V10).
         """
         self._shared = shared
         self._topology = shared.topology

@@ -196,7 +196,9 @@ class Bootstrap:
         self._synced_from = log_offset
 
     def _copy_round(self, donors: Sequence[Donor], slots: int) -> int:
-        """Copies so many consecutive `slots` from these donors, and returns the number of slots for the next round."""
+        """Copies one round, the next `slots` consecutive slots, from these donors. Returns how many slots the next round
+        gets.
+        """
         end_slot = min(ALL_SLOTS, min(each.next_slot for each in donors) + slots)
         before_bytes = sum(each.sent_bytes for each in donors)
         for donor in donors:
@@ -217,8 +219,8 @@ class Bootstrap:
     def _store_collections(self) -> bool:
         """Stores the large collections whose pages are on the disk by now, and returns whether there were any.
 
-        One that fails is fetched from every donor, because this node may have skipped its slot at the others, with this
-        collection counted in its Merkle root.
+        A collection that cannot be stored is fetched again from every donor. This node may have skipped its slot at the other
+        donors, because the slot's Merkle root already counted that collection.
         """
         has_stored = False
         for donor in self.donors.values():
@@ -231,7 +233,9 @@ class Bootstrap:
         return has_stored
 
     def _choose_donors(self, replicas: Replicas, slots: Sequence[int]) -> None:
-        """Chooses the owner that leaves as the only donor. If there is none, or it is down or damaged, all owners are donors."""
+        """Chooses the donors of these slots: only the owner that leaves them, or all owners if none does, or it is down or
+        damaged.
+        """
         leaving = replicas.leaving
         peers = replicas.serving
         if leaving is not None and self._peers.is_up(leaving):

@@ -31,7 +31,7 @@ def unpack_leaves(number: int) -> array[int]:
 
 
 def encode_leaves(numbers: bytes, hashes: array[int] | None, root: int) -> bytes:
-    """Returns the packed leaves of an entry as big-endian bytes, without leading zeros."""
+    """Returns one slot's packed leaves as big-endian bytes, without leading zeros. The arguments are its `BucketTree` entry."""
     # hot path
     if hashes is None:
         return (root.to_bytes(8) + bytes(8 * sum(numbers))).lstrip(b"\0")
@@ -54,7 +54,7 @@ def _spread(numbers: bytes, hashes: array[int]) -> array[int]:
 
 
 class BySlot(Mapping[int, int]):
-    """Shows a column of a `BucketTree` by slot, without a copy."""
+    """A read-only mapping from each slot to its value in one column of a `BucketTree`. It does not copy the column."""
 
     def __init__(self, entries: dict[int, int], column: Sequence[int]) -> None:
         self.entries = entries
@@ -74,7 +74,7 @@ class BySlot(Mapping[int, int]):
 
 
 class _ColumnValues(ValuesView[int]):
-    """Iterates without a call of Python code for each slot."""
+    """The values of a `BySlot`. It iterates over them without running Python code for each slot."""
 
     _mapping: BySlot
 

@@ -169,7 +169,10 @@ class Comparison:
 
 
 def as_far_as_readable(sync: Callable[[Range], Iterator[Finding]], ranges: list[Range]) -> Iterator[Finding]:
-    """Runs `sync` on each range. If the peer is overloaded or cannot read a range, its rest is reported as left out."""
+    """Runs `sync` on each range, and yields its findings.
+
+    If the peer is overloaded or cannot read a range, a finding reports the rest of that range as left out.
+    """
     for keys in ranges:
         upto = keys.start
         try:

@@ -48,7 +48,7 @@ BATCHES_IN_MEMTABLE = 8  # A batch takes at most one of so many parts of the mem
 
 
 class CopyContext(NamedTuple):
-    """What the donors of one new owner share."""
+    """The job, helpers and callbacks that all `Donor` objects of one new owner share."""
 
     job: Job
     responder: HashResponder
@@ -90,7 +90,7 @@ class Donor:
         self._tries: dict[bytes, int] = {}  # It counts their tries, by row key.
 
     def add(self, replicas: Replicas, slots: Sequence[int]) -> None:
-        """Adds slots that the nodes `replicas` store, and starts again at the lowest slot to copy."""
+        """Adds these slots, whose owners are `replicas`, to those to copy, and starts again at the lowest slot to copy."""
         self.gives.append(replicas)
         self.slots += len(slots)
         for slot in slots:
@@ -246,7 +246,9 @@ class Donor:
         return {row_key: record for row_key, record, state in self._intake.merge(staged) if state is None}
 
     def let_requests_pass(self) -> None:
-        """Waits for an empty task of a worker. `job.pause` would wait longer, until the timers run next."""
+        """Lets clients' requests run, by waiting for an empty task of a worker. `job.pause` would wait longer, for the
+        timers.
+        """
         self._job.wait(partial(self._store.compute, bool))
 
     # -- single records

@@ -67,8 +67,9 @@ class DoubtfulCopies:
         return topology.may_be_alone(slot, lacking)
 
     def _evict(self, slot: int, row_key: bytes) -> None:
-        """Evicts a key unless it is linearizable, or newer than all that was evicted. The key has just been stored, so it is in
-        memory if it is there at all.
+        """Evicts a key unless it is linearizable, or newer than all that its bucket has evicted.
+
+        It needs no disk read: the key has just been stored, so it is in memory if it is there at all.
         """
         record = self._store.find(slot, row_key)
         if not record or row_key[:BUCKET_BYTES] not in self._live or is_linearizable(record):

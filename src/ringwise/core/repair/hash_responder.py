@@ -47,7 +47,7 @@ def pack_slots(wanted: bytes, first: int, last: int) -> bytes:
 
 
 def unpack_slots(packed: bytes, first: int, last: int) -> bytes:
-    """Reverses `pack_slots`, with a byte for each of all slots. An empty bitmap means all slots, and gives an empty result."""
+    """Decodes a bitmap of `pack_slots` into one byte for every slot. An empty bitmap means all slots, and gives b""."""
     if not packed:
         return b""
     bits = f"{int.from_bytes(packed, 'big'):0{last - first}b}"[: last - first]
@@ -73,7 +73,9 @@ class HashResponder:
     """Provides this node's Merkle hashes and lists of keys, for its peers and for its own comparisons."""
 
     def __init__(self, shared: SharedState, tally: RepairTally, holds_up: Callable[[NodeId], bool]) -> None:
-        """`holds_up` tells whether a peer must not get keys yet, because steps from before a change of owners are open."""
+        """Takes `holds_up`, which tells whether a peer must not get keys yet, because steps from before a change of owners
+        are open.
+        """
         self._shared = shared
         self._peers = shared.peers
         self._topology = shared.topology

@@ -61,7 +61,9 @@ class Intake:
         *,
         is_new_owner: bool,
     ) -> None:
-        """`count` gets the number and the size in bytes of the records that have brought this node something new."""
+        """Takes `count`, which is called with the number and the bytes of the records that have brought this node something
+        new.
+        """
         self._shared = shared
         self._live = shared.buckets.live
         self._store = shared.store

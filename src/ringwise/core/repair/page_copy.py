@@ -131,7 +131,9 @@ class PageCopy:
         return page, {row_key: record for row_key, record in rows if record and is_intact(record)}
 
     def _keys_of(self, page: DigestsReply, row_keys: list[bytes]) -> list[DifferingKey]:
-        """Returns those of these keys of the page that may differ here, and whose buckets are live."""
+        """Returns those of `row_keys` whose checksums in the page may differ from this node's, without flushed or dropped
+        buckets.
+        """
         digests = page.by_row() if row_keys else {}
         keys = []
         for row_key in sorted(row_key for row_key in row_keys if row_key[:BUCKET_BYTES] in self._live):

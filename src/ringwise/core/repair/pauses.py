@@ -79,7 +79,7 @@ class Pace:
         self._requests[peer] = count, now_ms
 
     def pay(self, keys: int, asked_ms: float, size_bytes: int = 0) -> None:
-        """Postpones `due_ms` for a question that was sent at `asked_ms`, and has brought so many keys and bytes."""
+        """Postpones the next question, to pay for one that was sent at `asked_ms` and has brought so many keys and bytes."""
         took_ms = self._now.now_ms - asked_ms
         load = min(1.0, self._requests_per_s / BUSY_REQUESTS_PER_S) if self.has_clients else 0.0
         by_time_ms = took_ms + min(PAUSE_MS_MAX, BUSY_SHARE * load * max(1.0, took_ms))

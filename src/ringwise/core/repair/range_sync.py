@@ -111,7 +111,9 @@ class RangeSync:
         self._remote.wait_for_own_tree()
 
     def _comparable_groups(self) -> list[int]:
-        """Returns the groups to descend into while a node lacks some trees, as after a start, and so has no upper hashes."""
+        """Returns the groups that have a slot to compare. Use it when a node lacks some trees, and so has no hashes of
+        groups.
+        """
         self.is_equal = False
         slots = self._responder.shared_with(self._remote.peer) if self._is_thorough else self._tree.ready
         starts = range(0, self._topology.slots, GROUP_SLOTS)

@@ -12,7 +12,7 @@ GAP_SLOTS = 64  # To pass so many slots between two wanted ones is faster than a
 
 
 class Range(NamedTuple):
-    """Has the keys with start <= position < end. `wanted` has a byte for each slot, 1 or 0; if it is empty, all are wanted."""
+    """The keys with start <= position < end in some slots. `wanted` has a byte for each slot, 1 or 0, or is empty for all."""
 
     start: int
     end: int

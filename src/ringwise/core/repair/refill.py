@@ -62,8 +62,9 @@ class _RangeRefill:
         return Range(slots.start << POSITION_BITS, slots.stop << POSITION_BITS, wanted.ljust(ALL_SLOTS, b"\0"))
 
     def go_on(self) -> None:
-        """Has the owners list their keys and fetches the lost records, until enough are done. After a failure, the next call
-        goes on.
+        """Lists the range at one owner after another, and fetches the lost records, until enough owners have listed it.
+
+        An owner that fails is skipped, and the next call continues at the same page.
         """
         for peer in self._unlisted:
             if not self.is_done:
@@ -107,8 +108,9 @@ class _RangeRefill:
 
 
 class Votes(Protocol):
-    """Is what a refill needs of the acceptor's votes (consensus/vote_table.py). No other node has a copy of them, so the
-    acceptor writes the lost ones again from memory.
+    """The interface by which a refill restores this node's lost Paxos votes (consensus/vote_table.py).
+
+    No other node has a copy of these votes, so the acceptor writes the lost ones again from memory.
     """
 
     @property

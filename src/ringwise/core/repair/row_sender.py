@@ -38,7 +38,9 @@ class RowSender:
     """Answers `GetRows`, and keeps at most one reader open for each peer."""
 
     def __init__(self, shared: SharedState, holds_up: Callable[[NodeId], bool]) -> None:
-        """`holds_up` tells whether a peer must not get rows yet, because steps from before a change of owners are open."""
+        """Takes `holds_up`, which tells whether a peer must not get rows yet, because steps from before a change of owners
+        are open.
+        """
         self._shared = shared
         self._peers = shared.peers
         self._topology = shared.topology

@@ -49,7 +49,9 @@ class SyncPeer(Remote):
     def __init__(
         self, shared: SharedState, job: Job, peer: NodeId, obstacle: Callable[[], Reason | None], tally: RepairTally
     ) -> None:
-        """The methods raise SyncFailed as soon as `obstacle` returns a reason. `tally` counts the bytes of the questions."""
+        """Begins a dialogue with `peer`, which ends with SyncFailed once `obstacle` returns a reason. `tally` counts its
+        bytes.
+        """
         super().__init__(job, peer, ANSWER_TIMEOUTS * shared.config.request_timeout_ms, partial(_give_up_at, obstacle))
         self.shared = shared
         self._tally = tally

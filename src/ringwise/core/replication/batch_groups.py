@@ -21,7 +21,7 @@ NOT_BLIND = 1 << 19
 
 
 class BatchGroups(dict[int, int]):
-    """Maps the number of a set of owners to its bits in the code of a batch. Sets with the same bits share their batches."""
+    """Maps each set of owners, by number, to its part of the integer that identifies a batch. Equal parts share batches."""
 
     __slots__ = ("_doubtful", "_epoch", "_numbers", "_peers", "_topology")
 
@@ -33,8 +33,9 @@ class BatchGroups(dict[int, int]):
         self._numbers: dict[Hashable, int] = {}  # they stay, so that no open batch gets another meaning
 
     def present(self, owner_set: int) -> int:
-        """Returns the bits of a set of owners. All are computed anew if the topology has changed, or which members are down
-        or full.
+        """Returns the bits that a set of owners adds to the integer that identifies its batch.
+
+        The bits of all sets are computed anew after a change of the topology, or of the members that are down or full.
         """
         # hot path
         doubtful = self._peers.doubtful(self._topology.members)

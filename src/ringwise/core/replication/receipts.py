@@ -101,7 +101,7 @@ class Receipts:
     def send(self, send: Run, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> bool:
         """Forwards a step with a receipt, and returns True. The argument `send` forwards a single try.
 
-        It sends nothing if the step needs no receipt, can have none, or has one already because it was forwarded here.
+        Returns False without sending if the step needs no receipt, can have none, or was forwarded here with one.
         """
         # hot path
         if type(step) is StepWithReceipt or not self._is_wanted(key, step, level, sink, bucket):
@@ -127,8 +127,9 @@ class Receipts:
         return True
 
     def _is_wanted(self, key: bytes, step: Step, level: Level, sink: Sink, bucket: Bucket) -> bool:
-        """Returns whether a step should get a receipt. With key events, that includes one on a detour to the first owner
-        (R13).
+        """Returns whether a step should get a receipt: it decides, is linearizable, or its sink asks for one.
+
+        So does a step that key events send to the first owner although another owner is nearer (R13).
         """
         # hot path
         if step.decides or level.linearizable or sink.wants_receipt():

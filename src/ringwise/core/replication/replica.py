@@ -243,7 +243,10 @@ class Replica:
         self._large.fill_gaps(write, state)
 
     def _note_unusual(self, link: Link, message: Write, chunk: Chunk) -> bool:
-        """Tells leases and linearizable keys of a message. Returns whether its records may replace their bases unseen."""
+        """Passes a message's writes to the rarer protocols that watch them: leases, linearizable keys and hidden SETs.
+
+        Returns whether each record may replace the one that it was made from, without any further check.
+        """
         row_keys = chunk.row_keys
         is_set = type(message) is Sets
         is_offer = UNKNOWN in chunk.bases  # a hint or a repair

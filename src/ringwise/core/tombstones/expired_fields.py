@@ -40,7 +40,7 @@ class _Outcome(Sink):
 
 
 class ExpiredFields:
-    """Runs these updates for the hashes whose first owner this node is."""
+    """Runs the updates that remove expired fields, for the hashes whose first owner this node is."""
 
     def __init__(self, shared: SharedState, updates: Updates) -> None:
         self._shared = shared

@@ -45,9 +45,7 @@ class LastContacts:
         self._timer = shared.timers.add(self._break_hung_links)
 
     def note_incoming(self, link: Link) -> None:
-        """Remembers a link that a peer has opened. A dead peer is watched, because it may have connected only to hang once
-        more.
-        """
+        """Remembers a link that a peer has opened. If the peer counts as dead, a timer checks later whether it hangs again."""
         self._peers.incoming[link.peer] = link
         if link.peer in self._peers.dead and not self._timer.is_set:
             self._timer.after(self._peers.timeout_ms)
@@ -74,8 +72,9 @@ class LastContacts:
         return [link for link in links if link is not None and link.connected()]
 
     def note(self) -> None:
-        """Dates the contacts with the peers that have got a message since the last call. The date may be too late, which is
-        safe: the node then only frees fewer values.
+        """Records the present clock and next actor as the contact with each peer that was sent a message since the last call.
+
+        That may be later than the message, which is safe: the node then only frees fewer values.
         """
         if sent_to := self._peers.sent_to:
             self._by_peer.update(dict.fromkeys(sent_to, Contact(self._clock.last, self._dots.next_actor)))

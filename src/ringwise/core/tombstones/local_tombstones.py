@@ -73,7 +73,7 @@ DeadRecord: TypeAlias = tuple[bytes, bytes, bytes | None]
 
 @dataclass(eq=False, slots=True)
 class Lookup:
-    """Collects which of some dead records this node has with *the same* digest, and which are *absent* here."""
+    """The progress of looking up some dead records: which this node has with the same digest, and which are absent here."""
 
     records: Sequence[DeadRecord]
     then: Callable[[Lookup], None]
@@ -84,7 +84,10 @@ class Lookup:
     parts: int = 1  # unfinished parts: one for the records in memory, and one for each record that is being loaded
 
     def finish_part(self, _error: Failure | None = None) -> None:
-        """Calls `then` after the last part. A record that could not be read counts as neither the same nor absent."""
+        """Notes that one part of the lookup has ended, and calls `then` after the last part.
+
+        A record that could not be read counts as neither the same nor absent.
+        """
         self.parts -= 1
         if not self.parts:
             self.then(self)
@@ -170,9 +173,7 @@ class LocalTombstones:
         )
 
     def _after_reading(self, members: Iterable[tuple[bytes, bytes]], then: Callable[[], None]) -> None:
-        """Has a worker load the pages of these (record, member) pairs, and then calls `then` (B4), which meets any damage
-        again.
-        """
+        """Has a worker load the pages of these (record, member) pairs, and then calls `then`, even if a page is damaged (B4)."""
         self._loader.read_pages(
             lambda: list(starmap(removals.digest_of_member, members)), lambda _: then(), is_long=True
         )
@@ -237,7 +238,7 @@ class LocalTombstones:
         self._with_remains(records, partial(self._in_parts, records, look_up, lookup.finish_part))
 
     def _with_remains(self, records: Sequence[DeadRecord], then: Callable[[], None]) -> None:
-        """Has the store cache the `Remains` of each dead key, which save further disk reads, and then calls `then`."""
+        """Has the store read and cache what collection needs of each dead key (its `Remains`), and then calls `then`."""
         row_keys = [row_key for row_key, _, member in records if member is None]
         if unknown := list(compress(row_keys, map(not_, self._store.remains(row_keys)))):
             self._store.read_remains(unknown, self._dead_since_ms, then)
@@ -245,7 +246,9 @@ class LocalTombstones:
             then()
 
     def _remains_of(self, records: Sequence[DeadRecord]) -> list[Remains | None]:
-        """Returns the `Remains` of each record, or None unless they show that this node's copy is the same and dead."""
+        """Returns, for each record, the store's cached `Remains` if they show that this node's copy is the same and dead, or
+        None.
+        """
         # hot path
         live = self._live
         since_ms = self._dead_since_ms
@@ -326,9 +329,10 @@ class LocalTombstones:
             then()
 
     def _drop(self, records: Sequence[DeadRecord], stamp: int, then: Callable[[], None]) -> None:
-        """Drops one portion. A copy on disk goes as soon as it is loaded, because the cache may be too small for them all.
+        """Drops those records of one portion whose copies here are still the same, and then calls `then`.
 
-        A linearizable key keeps a record with only its flag, which a later round drops (V10).
+        A copy on disk goes as soon as it is loaded, because the cache may be too small for them all. A linearizable key keeps
+        a record with only its flag, which a later round drops (V10).
         """
         # S8: the first owner keeps the records, too, and finds them again.
         if self._shared.keeps_records or self._store.failed:
@@ -432,7 +436,9 @@ class LocalTombstones:
 
     @property
     def publish_ms(self) -> float:
-        """Returns how long a node may need to have its disk mark stored, which the asker of `Quiesce` has to wait longer (T9)."""
+        """Returns how long a node may need until all members have stored its disk mark (T9). `Quiesce` may take so much
+        longer.
+        """
         return self._disk_marks.publish_ms
 
     def answer_drop(self, link: Link, message: DropTombstones) -> None:

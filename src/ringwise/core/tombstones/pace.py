@@ -48,8 +48,9 @@ class CollectionPace:
         return self._account.may_work
 
     def begin_step(self) -> int:
-        """Sets the budget and the size of a page from the load since the last step. Returns the weighted number of writes
-        since.
+        """Sets the budget and the size of a page from the load since the last step.
+
+        Returns the number of writes since then, scaled to the usual number of owners, and including removals of members.
         """
         # Until the removals of a turn are logged, the count of the store is too low by these.
         writes = max(0, self._store.written - self._written)

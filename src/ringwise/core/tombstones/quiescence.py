@@ -28,7 +28,7 @@ GENERATIONS = 3
 
 
 class Background(Protocol):
-    """A part of the node that may hold records and write them later, and is no job. The barrier sees all jobs by itself."""
+    """A part of the node that may hold records and write them later. Jobs need not implement it: they are all checked anyway."""
 
     @property
     def is_quiescent(self) -> bool:
@@ -55,7 +55,9 @@ class QuiescenceBarrier:
         background: Sequence[Background],
         has_steps: Callable[[int], bool],
     ) -> None:
-        """`has_steps` gets the id of a request of this node. It tells whether a forwarded step that began no later is
+        """Takes the parts of the node that have to be quiescent: `hints`, `background`, and the forwarded steps.
+
+        `has_steps` gets the id of a request of this node. It tells whether a forwarded step that began no later is
         unfinished, so that its sender may still repeat it (R19).
         """
         self._shared = shared

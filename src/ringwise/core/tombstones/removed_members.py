@@ -31,7 +31,7 @@ class _Run(NamedTuple):
 
 
 class RemovedMembers:
-    """The queue of these collections. They take turns, so that a large one holds up no other."""
+    """The queue of collections whose removed members are to be listed. They take turns, so a large one holds up no other."""
 
     def __init__(self, shared: SharedState) -> None:
         self._live = shared.buckets.live

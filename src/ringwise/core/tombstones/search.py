@@ -55,7 +55,7 @@ class Candidates:
             self.by_owner.setdefault(owner, []).append(record)
 
     def make_room(self, keys: int) -> None:
-        """Lets a round that has records take `keys` more, up to ROUND_KEYS_MAX."""
+        """Lets the round take `keys` more records, up to ROUND_KEYS_MAX in all. It does nothing while the round is empty."""
         if self.records:
             self.room = min(self.room + keys, ROUND_KEYS_MAX - len(self.records))
 

@@ -193,7 +193,10 @@ class CatchUp:
     # -- the work of a job
 
     def _catch_up(self, peer: NodeId, is_string: bool, job: Job, missing: MissingChanges) -> bytes | None:
-        """Returns the merged state, or None after a failure. It tries a delta, then a supplement, and last a mirror."""
+        """Gets the missing changes from the peer, and returns the merged state, or None after a failure.
+
+        It asks for a delta first, then for a supplement, and last compares ranges to make a mirror.
+        """
         local = missing.local
         fetcher = Fetcher(job, peer, missing.slot, missing.row_key)
         if is_string or isinstance(local, rows.IndexedCollection) or is_paged(local):

@@ -54,7 +54,7 @@ Answers: TypeAlias = dict[NodeId, int]  # 0, or the reason for a refusal
 
 
 class _Earlier(NamedTuple):
-    """A copy that may have to be amended."""
+    """An earlier staged copy and its source. If the source changes, only the differences from this copy are sent."""
 
     source: Source
     staged: Staged
@@ -116,10 +116,11 @@ class Copying:
     def stage_in_step(
         self, command: object, sources: object, bucket: Bucket, key: bytes, content: Content
     ) -> Outcome | Unstaged:
-        """Returns the outcome of a copy for a command that runs under a lease, and so cannot wait.
+        """Returns the outcome of staging a copy for a command that runs under a lease, and so cannot wait.
 
-        Unless an earlier try of the same `command` has staged it from equal `sources`, the result is an `Unstaged`, with
-        which the caller stages the copy and tries again. It is Busy if the sources have changed during ATTEMPTS_MAX copies.
+        At first, the result is an `Unstaged`, with which the caller stages the copy and then runs `command` again. If
+        `sources` are still equal then, the result is a `Staged` or a Failure. If they have changed, it is another `Unstaged`,
+        or Busy after ATTEMPTS_MAX copies.
         """
         last = self._attempts.get(id(command))
         if last is not None and (last.sources == sources or last.number == ATTEMPTS_MAX):
@@ -146,7 +147,9 @@ class Copying:
             del self._earlier[next(iter(self._earlier))]
 
     def _forget_attempts(self) -> float:
-        """Forgets the attempts whose copies the owners have dropped by now, and returns when the next one expires."""
+        """Forgets the results of `stage_in_step` whose copies the owners have dropped by now. Returns when the next one
+        expires.
+        """
         kept_ms = KEPT_TIMEOUTS * self._peers.timeout_ms
         since_ms = self._now.now_ms - kept_ms
         self._attempts = {key: each for key, each in self._attempts.items() if each.ended_ms > since_ms}
@@ -285,7 +288,9 @@ class _Copy:
         return chunk
 
     def _build_chunk[P: (CollectionChunk, Amendment)](self, chunks: _Chunks[P]) -> P | Failure:
-        """Has a worker make the next chunk. A sort that exceeds the memory first yields its runs, which go to the disk."""
+        """Returns the next chunk, which a worker builds, or a Failure. A sort too large for memory first writes runs to the
+        disk.
+        """
         try:
             built = self._compute(chunks, None)
             while isinstance(built, Tree):

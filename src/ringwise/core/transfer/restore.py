@@ -115,7 +115,7 @@ class RestoreReceiver:
     def take_piece(
         self, backup: str, stream: bytes, offset: int, size: int, piece: bytes, done: Callable[[Failure | None], None]
     ) -> None:
-        """Appends a piece of a batch of `size` bytes to a stream, at the byte offset `position`, and stores a complete batch.
+        """Appends `piece` to a stream at the byte `offset`. Once the batch has all its `size` bytes, it stores the batch.
 
         After `Overloaded`, the command may send the piece again. Any other failure ends the stream.
         """
@@ -124,7 +124,7 @@ class RestoreReceiver:
     def end_task(
         self, backup: str, stream: bytes, offset: int, note: TaskNote, done: Callable[[Failure | None], None]
     ) -> None:
-        """Flushes all rows of a stream, which must have had `position` bytes, and then saves the task's note."""
+        """Flushes all rows of a stream, which must have had `offset` bytes, and then saves the task's note."""
         self.run(partial(self._end_task, backup, stream, offset, note), done)
 
     def forget_tasks(self, backup: str, done: Callable[[Failure | None], None]) -> None:
@@ -164,8 +164,9 @@ class RestoreReceiver:
         self.wait_for_disk(job, partial(self.notes.add, note))
 
     def _take_stream(self, name: bytes, offset: int) -> _Stream:
-        """Takes a stream out of the open ones, so that no other request uses it meanwhile. A `position` of 0 begins a new
-        one. Raises Refused for a wrong position, and Overloaded if there are too many streams.
+        """Removes a stream from the open ones and returns it, so that no other request uses it meanwhile.
+
+        An `offset` of 0 begins a new stream. Raises Refused for a wrong offset, and Overloaded if there are too many streams.
         """
         stream = self._streams.pop(name, None)
         if not offset:
@@ -232,14 +233,15 @@ class RestoreReceiver:
             raise Refused(self._store.failure)
 
     def check_room(self, backup: str) -> None:
-        """Does `check_backup`, and raises Overloaded if a flush has to come before the next batch."""
+        """Raises Overloaded if a flush has to come before the next batch, and Refused as `check_backup` does."""
         self.check_backup(backup)
         if self._store.overloaded or self._store.ingested_share >= 1:
             raise Overloaded("restore", 1)
 
     def admit(self, backup: str, slots: Iterable[int], prefixes: Iterable[bytes], stamp: int) -> None:
-        """Raises Refused unless this node may store a batch with these slots, buckets and greatest stamp. Advances its clock
-        to that.
+        """Raises Refused unless this node may store a batch with these slots, buckets and greatest `stamp`.
+
+        Otherwise it advances the hybrid clock to that stamp.
         """
         self.check_backup(backup)
         topology = self._topology

@@ -60,8 +60,10 @@ class StagedCopies:
     def __init__(
         self, shared: SharedState, is_pending: Callable[[int], bool], is_proposed: Callable[[bytes], bool]
     ) -> None:
-        """The two functions tell whether a command may still place a copy: `is_pending`, whether this node has accepted an
-        undecided proposal in a slot (R12), and `is_proposed`, whether it may still store its own proposal for a row key.
+        """Takes two functions that tell whether a command may still place a copy.
+
+        `is_pending` says whether this node has accepted an undecided proposal in a slot (R12). `is_proposed` says whether it
+        may still store its own proposal for a row key.
         """
         self._peers = shared.peers
         self._topology = shared.topology
@@ -169,8 +171,9 @@ class StagedCopies:
         return list(filter(None, own))
 
     def next_body(self, row_key: bytes, record: bytes) -> IndexedCollection | None:
-        """Returns a body for this key with versions that `record` has not seen, or None. A peer whose record differs much has
-        probably just placed it, so it is a good start for catching up.
+        """Returns a staged copy for this key that has versions which `record` has not seen, or None.
+
+        A peer whose record differs much has probably just placed that copy, so the copy is a good start for catching up.
         """
         state = state_of(record)
         return next(
@@ -183,8 +186,8 @@ class StagedCopies:
         return next((each for each in states if each[CHECKSUM] == stub[CHECKSUM]), None)
 
     def has_result(self, row_key: bytes, stub: bytes) -> bool:
-        """Returns whether this node's record already includes the copy which `stub` names. One that is not in memory counts
-        as empty.
+        """Returns whether this node's record already includes the copy which `stub` names. A record only on disk counts as
+        empty.
         """
         return collection_sync.has_all(state_of(self._store.find(slot_of_row(row_key), row_key) or b""), stub)
 

@@ -45,7 +45,7 @@ class TaskNotes:
     """The notes of this node, in memory and in a file."""
 
     def __init__(self, compute: Callable[..., None]) -> None:
-        """`compute` runs a function in a worker, and then calls a callback with its exception, or with None."""
+        """Takes `compute`, which runs a function in a worker, and then calls a callback with its exception, or with None."""
         self._compute = compute
         self._by_task: dict[bytes, TaskNote] = {}
         self._save: Callable[[bytes], None] = lambda _: None

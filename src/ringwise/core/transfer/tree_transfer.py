@@ -48,7 +48,7 @@ class Transfer:
     """
 
     def __init__(self, shared: SharedState, job: Job, slot: int, row_key: bytes, bytes_max: Callable[[], int]) -> None:
-        """`bytes_max` returns how much memory the transfer may use at present."""
+        """Takes `bytes_max`, a function that returns how much memory the transfer may use at present."""
         self._store = shared.store
         self._dots = shared.dots
         self._loader = shared.loader
@@ -105,8 +105,10 @@ class Transfer:
         raise RecordDamaged("it changes faster than it can be joined")
 
     def _after(self, chunks: Iterator[CollectionChunk], state: bytes, local: bytes) -> bytes:
-        """Applies each chunk to `state` in a worker, and stages the changed pages when they take too much memory. That is
-        skipped while the state is still `local`, this node's unchanged record.
+        """Returns `state` after a worker has applied each chunk to it. Changed pages are staged when they take too much
+        memory.
+
+        Nothing is staged while the state is still `local`, this node's unchanged record.
         """
         while (following := self._compute(partial(_next_chunk, chunks, state))) is not None:
             state = following if following is local else self._within(following, self._bytes_max())

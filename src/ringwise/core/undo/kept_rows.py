@@ -52,7 +52,7 @@ class KeptRowSender:
     """Sends other nodes the rows of a snapshot that this node has opened for `ringwise undo`."""
 
     def __init__(self, shared: SharedState, snapshot_of: Callable[[int], KeptSnapshot | None]) -> None:
-        """`snapshot_of` takes the number of a flush, and returns its snapshot, or None if that is not open."""
+        """Takes `snapshot_of`, which returns the snapshot for the number of a flush, or None if that snapshot is not open."""
         self._peers = shared.peers
         self._store = shared.store
         self._config = shared.config

@@ -112,6 +112,6 @@ def share_out(
 
 
 def verdict_of_both(first: int, second: int) -> int:
-    """Combines the `Verdict` on the earlier parts of a merged value, `first`, with that on its next part."""
+    """Returns the `Verdict` for a value that is merged in parts, from that of the parts so far and that of the next part."""
     is_first_decisive = first in (Verdict.WRITTEN, Verdict.MERGED, Verdict.OTHER_TYPE)
     return first if is_first_decisive and second != Verdict.OTHER_TYPE else second

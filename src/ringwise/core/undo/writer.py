@@ -60,7 +60,7 @@ class Stopped(Failure):
 
 
 class SavedKey(NamedTuple):
-    """A key that exists in the merged old copies. If one step can write it, it has that step, and else its record."""
+    """A key to write back. It has the step that writes it, or, if it is too large for one step, its saved record."""
 
     key: bytes
     step: Step | None
@@ -173,7 +173,9 @@ class KeyWriter:
     # -- on the fiber
 
     def _run_all(self, steps: Sequence[tuple[bytes, Step]]) -> list[int | Failure]:
-        """Runs the step of each key, and repeats it after a passing failure. Returns its verdict, or its lasting failure."""
+        """Runs the step of each key, and repeats it after a temporary failure. Returns each key's verdict, or its lasting
+        failure.
+        """
         outcomes: dict[int, int | Failure] = {}
         deadline_ms = self._now.now_ms + PATIENCE_MS
         while waiting := [at for at in range(len(steps)) if at not in outcomes]:
@@ -201,7 +203,7 @@ class KeyWriter:
         return replies
 
     def _write_long(self, saved: SavedKey) -> int | Failure:
-        """Writes a key that has no single step. Returns its verdict, or the failure for which the key is left out."""
+        """Writes a key that is too large for one step. Returns its verdict, or the failure for which the key is left out."""
         if saved.refusal:
             return Refused(saved.refusal)
         wall_ms = self._now.wall_ms

@@ -45,7 +45,10 @@ class CacheWrites:
         self._merge_write = merge_write
 
     def refusal_as_fallback(self, message: Write, chunk: Chunk) -> int:
-        """Returns why a fallback node refuses writes, or 0. A hint without a whole record would make owners evict theirs."""
+        """Returns the code with which this fallback node refuses writes to a cache, or 0 if it may take them.
+
+        It refuses if the owners have changed since, or it would lack a whole record: its hint would then make owners evict.
+        """
         if chunk.row_keys and is_memory_row(chunk.row_keys[0]):
             if any(self._topology.changed[slot] > message.epoch for slot in chunk.slots):
                 return refusals.STALE
@@ -54,16 +57,16 @@ class CacheWrites:
         return 0
 
     def evict_slot(self, write: ArrivedWrite) -> bool:
-        """Evicts a slot in which this node has missed writes, and acknowledges that later. Returns False."""
+        """Evicts the write's slot, in which this node has missed writes. Returns False, because a late reply acknowledges it."""
         evicted = partial(self._replies.acknowledge_late, write)
         self._eviction.evict_slot(write.row_key[:BUCKET_BYTES], write.slot, evicted)
         return False
 
     def may_lack_evicted_write(self, write: ArrivedWrite) -> bool:
-        """Returns whether the write of a key without a record here may be the update of an old copy, whose owner has missed a
-        write that this node has evicted since.
+        """Returns whether a write, of a key without a record here, may be the update of an outdated copy.
 
-        A SET reads nothing, and a leaseholder has heard of the eviction with its grant.
+        That is possible if this node has evicted a write that some owner has missed. It is ruled out for a SET, which reads
+        nothing, and for the write of a leaseholder, which has heard of the eviction with its grant.
         """
         row_key = write.row_key
         record = write.record
@@ -75,12 +78,18 @@ class CacheWrites:
         return is_owner and type(write.message) is Write and not (is_kept or is_informed)
 
     def is_outdated_repair(self, write: ArrivedWrite, local: bytes) -> bool:
-        """Returns whether the write offers an existing record, of which this node may have evicted a later state."""
+        """Returns whether a hint or a repair brings a key that this node lacks, and of which it may have evicted a later
+        state.
+        """
         is_repair = not local and is_memory_row(write.row_key) and write.base == UNKNOWN
         return is_repair and self._eviction.may_be_overwritten(write.slot, write.row_key, write.record)
 
     def evicts_or_fetches(self, write: ArrivedWrite, local: bytes, record: bytes) -> bool:
-        """Deals with the two records that cannot be merged in a cache, and returns whether `record` is one of them."""
+        """Handles a `record` that a cache cannot merge, and returns True. Returns False for any other record.
+
+        An empty record makes this node evict its outdated copy. A part of a collection that it lacks makes it fetch the
+        whole.
+        """
         if not record:  # This node has missed a write, which the sender has evicted since.
             self._eviction.evict_outdated(write.slot, write.row_key, local)
             return True

@@ -90,5 +90,7 @@ def _difference(record: bytes, digest: bytes) -> bytes | None:
 
 
 def difference_in_memory(record: bytes, digest: bytes) -> bytes | None:
-    """Returns the same, but raises PageCold rather than wait for a page."""
+    """Returns what a reader with this digest lacks of the record, or None. Raises PageCold if that needs a page from the
+    disk.
+    """
     return without_waiting(_difference, record, digest)

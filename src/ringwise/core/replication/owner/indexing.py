@@ -43,7 +43,9 @@ class Indexing:
         self._unindexed: deque[tuple[_Waiting, list[Callable[[], None]]]] = deque()  # A worker has the first one.
 
     def index(self, chunk: Chunk, size_bytes: int, store: Callable[[Chunk], None]) -> Chunk | None:
-        """Returns the chunk with the indexes that its collections need, or None if `store` will get that later."""
+        """Indexes the collections of a chunk, and returns the chunk. If it has to wait, it returns None, and calls `store`
+        later.
+        """
         if (size_bytes >= LARGE_BYTES or self.waiting) and self._delay(chunk, store):
             return None
         return _indexed(chunk) if chunk.records and may_be_large(chunk.records) else chunk

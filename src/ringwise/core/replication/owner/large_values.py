@@ -74,8 +74,9 @@ class LargeValues:
         return False
 
     def fetch(self, write: ArrivedWrite, local: bytes, merge: MergeWrite) -> bool:
-        """Fetches what a stub lists and this node lacks, and acknowledges the write in a late reply. Returns True instead if
-        the collection was staged here, and so is stored already.
+        """Fetches the changes that the write's stub lists and this node lacks, answers in a late reply, and returns False.
+
+        If the stub names a large copy that is staged here, it stores that copy at once instead, and returns True.
         """
         stub = write.record
         if (staged := self._catch_up.staged.resolve(write.row_key, stub)) is not None:
@@ -131,7 +132,9 @@ class LargeValues:
         return write.row_key in self._waiting and write.tried is None
 
     def read_pages(self, write: ArrivedWrite) -> None:
-        """Has a worker thread read the pages that the merge needs, and then goes on. Refuses the write if too many wait."""
+        """Has a worker read the pages that a write's merge needs, and then resumes the write. Refuses it if too many loads
+        wait.
+        """
         if not self._loader.has_room_for_pages:
             self._replies.refuse_late(write, refusals.OVERLOADED)
             return

@@ -26,15 +26,18 @@ class LeasedWrites:
         self._granter = granter
 
     def note_sets(self, link: Link, message: Write, chunk: Chunk) -> None:
-        """Shows SETs to the granter, unless they may have ended long ago in another data centre (R10)."""
+        """Tells the granter of leases about the plain SETs in a message, so that updates under a lease can learn of them.
+
+        It leaves out SETs that have needed only another data centre, because they may have ended long ago (R10).
+        """
         if message.span == WIDE or link.peer not in self._topology.distant:
             self._granter.note_sets(chunk.row_keys, chunk.records)
 
     def meet_set(self, write: ArrivedWrite, before: bytes, is_stored: bool = True) -> None:
-        """Puts into the reply a SET that came while the key was leased, if this write hides it. The granter is told too, if the
-        write is the leaseholder's update and the SET was visible in the record `before`.
+        """Reports in the write's reply a SET that came while the key was leased, if the write wins over that SET.
 
-        A write that is not stored yet is assumed to hide the SET.
+        It also tells the granter of leases, if the write is the leaseholder's update and the SET was visible in the record
+        `before`. A write that is not stored yet is assumed to win.
         """
         row_key = write.row_key
         granter = self._granter
@@ -50,7 +53,10 @@ class LeasedWrites:
             granter.on_hidden_set(write.slot, row_key, overlapping, write.record, write.message.span)
 
     def report_contest(self, write: ArrivedWrite, record: bytes, state: bytes, stamp: int) -> None:
-        """Tells in the reply whether an update may have read a write that the greater `stamp` hides in the merged `state`."""
+        """Marks a SET as contested in its reply if an update may have read it, so that it must not simply be written again.
+
+        `record` is the SET's record. In the merged `state`, a version with the greater `stamp` wins over it.
+        """
         leaseholder = self._granter.leaseholder_of(write.row_key)
         is_replaced = shadowing.is_replaced(record, state) or has_found(self._proposals, write.row_key, record, stamp)
         if leaseholder or is_replaced:

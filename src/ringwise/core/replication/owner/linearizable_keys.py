@@ -25,17 +25,22 @@ class LinearizableWrites:
         self._hints = hints
 
     def note_offer(self, chunk: Chunk) -> None:
-        """Makes reads wait for the disk if a hint or a repair brings a linearizable record."""
+        """Makes reads wait until the log is synced, if this chunk of a hint or a repair has a linearizable record."""
         if any(map(is_linearizable, chunk.records)):
             self._shared.synced_log.note()
 
     def refuses(self, write: ArrivedWrite, local: bytes) -> bool:
-        """Returns whether the write is unagreed, or a SET of a key that is about to become linearizable."""
+        """Returns whether an ordinary write must be refused, because its key is linearizable or, for a SET, about to become
+        so.
+        """
         is_guarded = type(write.message) is Sets and write.row_key in self._shared.guarded
         return is_guarded or is_unagreed(write, local)
 
     def refuse(self, write: ArrivedWrite, local: bytes) -> bool:
-        """Refuses such a write. An owner that has sent it gets a hint, by which it learns that the key is linearizable."""
+        """Refuses an ordinary write of a linearizable key, and returns False.
+
+        If the sender is an owner, this node keeps a hint for it, by which the sender learns that the key is linearizable.
+        """
         if is_unagreed(write, local):
             if type(write.message) in (SyncedWrite, SpareWrite) and not has_linearizable_flag(local):
                 return write.refuse(refusals.LACKING)  # It is this node that has missed the flag.
@@ -49,7 +54,7 @@ class LinearizableWrites:
 
 
 def is_unagreed(write: ArrivedWrite, local: bytes) -> bool:
-    """Returns whether the record `local` is linearizable, and the write is not."""
+    """Returns whether the write is an ordinary one, which the linearizable record `local` cannot take without consensus."""
     return refuses(local, write.record) and not is_stub_with_flag(write.record)
 
 

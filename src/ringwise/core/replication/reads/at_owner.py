@@ -38,7 +38,7 @@ class Query(Step):
 
 @dataclass(eq=False, slots=True)
 class OutlineQuery(Sink):
-    """The sink of a read for a node that needs only the outline, which the forward receiver makes."""
+    """The sink of an owner's read for another node that needs only the outline. The forward receiver makes that outline."""
 
     _sink: Sink
 
@@ -101,7 +101,11 @@ class ReadsAtOwner:
         self._deadlines = self._timers.watch(self.open, HEDGES * shared.config.hedge_ms, self._check)
 
     def take_over(self, batch: ReadBatch, ordinal: int) -> bool:
-        """Takes over the readers of a read that can do without a local copy, if an owner is up. Returns True if none remains."""
+        """Sends the readers of a read to an owner, except those that need the members here. Returns whether no reader
+        remains.
+
+        It does nothing if no owner is up.
+        """
         level = batch.level
         bucket = batch.bucket
         row_key = batch.row_keys[ordinal]

@@ -20,7 +20,7 @@ About: TypeAlias = Callable[[], Names]
 
 
 class AnswerCounter(Protocol):
-    """The sender of a read batch: `ReadQuorum` in quorum.py."""
+    """Sends read batches, and counts their answers. `ReadQuorum` in quorum.py implements this interface."""
 
     def receive(self, request: ReadRequest, link: Link, message: ReadReply) -> None: ...
     def receive_records(self, request: ReadRequest, link: Link, message: ReadReply) -> None: ...

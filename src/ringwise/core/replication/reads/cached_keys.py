@@ -11,9 +11,9 @@ from ringwise.core.replication.reads.batch import ReadBatch
 def may_be_remnant(
     shared: SharedState, batch: ReadBatch, ordinal: int, record: bytes, others: list[bytes], is_flagged: bool
 ) -> bool:
-    """Returns whether the merged `record` must not be repaired, because that could make an outdated copy that of a majority.
+    """Returns whether the merged `record` may be an outdated copy, which read repair must not spread to a majority.
 
-    The read of an update is repaired anyway, but its reader is told if few owners have the record.
+    For the read of an update it returns False, but tells the reader if few owners have the record.
     """
     have = len(others) - others.count(b"")
     lack = len(others) - have if batch.records[ordinal] else batch.copies_read(ordinal) - have

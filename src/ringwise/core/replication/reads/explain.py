@@ -30,7 +30,7 @@ OTHERS_MAX = 16  # nodes that are asked beside the owners. A fallback node is th
 
 
 class Summary(bytes):
-    """Stands for a large collection. Its context is true, but its one version is made up, so it must not be merged."""
+    """A record that is shown in place of a large collection. Its context is true, but its version is made up: never merge it."""
 
 
 @dataclass(frozen=True)

@@ -16,8 +16,10 @@ from ringwise.core.replication.reads.batch import ReadBatch
 
 
 def with_copy(batch: ReadBatch, ordinals: Sequence[int], differing: dict[int, bytes]) -> list[int]:
-    """Returns the ordinals of which a fallback node has a copy, and notes that it counts for them. `differing` has its
-    records that differ from this node's.
+    """Returns those of the reads `ordinals` for which a fallback node has a copy, and marks them as helped by a fallback
+    node.
+
+    `differing` has the fallback node's records that differ from this node's, by ordinal.
     """
     records = batch.records
     copies = [i for i in ordinals if _is_copy(differing.get(i, records[i]), records[i])]
@@ -34,7 +36,7 @@ def note_no_copy(batch: ReadBatch, node: NodeId, ordinals: Sequence[int]) -> Non
 
 
 def count_beside_owner(batch: ReadBatch, ordinals: Sequence[int]) -> None:
-    """Counts the fallback nodes without a copy, for those of the reads that an owner has answered."""
+    """Counts the answers of fallback nodes that have no copy, for those reads that an owner has answered by now."""
     tally = batch.tally
     by_node: dict[NodeId, list[int]] = {}
     for ordinal in filter(tally.is_open, ordinals):

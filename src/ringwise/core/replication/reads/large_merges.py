@@ -43,9 +43,9 @@ class LargeMerges:
     def merge(
         self, batch: ReadBatch, ordinal: int, merge: Merge, own: bytes, others: list[bytes], then: Merged
     ) -> None:
-        """Merges records that need pages from the disk in a worker thread, and calls `then` with the result, or fails the read.
+        """Merges `others` into `own` in a worker, which may read pages, and calls `then` with the result, or fails the read.
 
-        An owner first merges those that may take long into its stored record, one at a time.
+        If this node is an owner, it first joins each record whose merge may take long with its stored record, one at a time.
         """
         row_key = batch.row_keys[ordinal]
         results: list[bytes] = []
@@ -71,7 +71,10 @@ class LargeMerges:
             self._loader.read_pages(lambda: results.append(reduce(merge, others, own)), merged)
 
     def may_repair(self, batch: ReadBatch, ordinal: int, record: bytes) -> bool:
-        """Returns whether this node is an owner that has lacked part of a large value, at most once in REPAIR_MS."""
+        """Returns whether a read should send a repair of a large value, of which this owner has lacked a part.
+
+        It allows that at most once in REPAIR_MS for each key.
+        """
         if not batch.owned or record == batch.records[ordinal]:
             return False
         row_key = batch.row_keys[ordinal]

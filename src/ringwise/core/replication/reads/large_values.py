@@ -37,7 +37,10 @@ class LargeReads:
         self._sent = sent
 
     def takes_over(self, request: ReadRequest, link: Link, message: ReadReply) -> bool:
-        """Returns whether some answers of a request need a fetch first. If so, it begins these, and has the rest counted."""
+        """Begins the fetches that the answers in a reply need before they count, and has the other answers counted.
+
+        Returns False if the request needs no fetch. The caller then counts the reply itself.
+        """
         batch = request.batch
         parts = [each for each in message.differing if each[1][FORM_AT : FORM_AT + 1] in _PARTS]
         if parts:
@@ -69,8 +72,8 @@ class LargeReads:
     def _waits_for(self, batch: ReadBatch, ordinal: int, reply: bytes) -> bool:
         """Returns whether any reader still waits for the collection of which a peer has sent the stub or excerpt `reply`.
 
-        Readers first go to an owner if they can (at_owner.py), unless this node is an owner itself. One that is still copying
-        the collection sends them away only to a peer with more changes, or two of them could send their readers back and
+        If this node is no owner, it first sends the readers to an owner where it can (at_owner.py). An owner does so only
+        while it is copying the collection from a peer with more changes. Otherwise two owners could send readers back and
         forth.
         """
         if not batch.tally.is_open(ordinal):
@@ -98,7 +101,9 @@ class LargeReads:
         return ordinals
 
     def is_restored(self, batch: ReadBatch) -> bool:
-        """Returns whether the batch reads a lost collection that is still arriving, which takes as long as it is large (S4)."""
+        """Returns whether the batch fetches a collection that was damaged here and is still arriving, which may take long
+        (S4).
+        """
         return batch.level is None and self._catch_up.is_copying(batch.row_keys[0])
 
     def _fetch(
@@ -167,10 +172,10 @@ def digest_of(batch: ReadBatch, ordinal: int) -> bytes:
 
 
 def _is_to_fetch(batch: ReadBatch, ordinal: int, record: bytes) -> bool:
-    """Returns whether this node has to fetch more before an owner's answer counts.
+    """Returns whether this node has to fetch more of a large value before an owner's answer `record` counts.
 
-    An excerpt is enough, except for an owner that is about to change those members. It also has to know which versions they
-    have replaced, or a removed member could come back (V3).
+    A stub always needs a fetch. An excerpt does only if this node is an owner that is about to change those members. It then
+    has to know which versions they have replaced, or a removed member could come back (V3).
     """
     if is_excerpt(record):
         try:

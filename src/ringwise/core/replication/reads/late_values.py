@@ -38,10 +38,10 @@ class LateValues:
         self._read_again = read_again
 
     def show(self, batch: ReadBatch, ordinal: int, record: bytes) -> None:
-        """Gives the record to the reader, or reads again if this process has stood still meanwhile.
+        """Gives the record to the reader, or reads again if this process has stood still since the read began.
 
-        A raw read needs no repetition, because its lease protects it. Nor does a large collection, which no plain SET has
-        written.
+        An update's read is not repeated, because its lease protects it. Nor is that of a large collection, which no SET
+        writes.
         """
         was_paused = self._now.was_paused_since(batch.started_ms, self._config.update_lag_ms / 2)
         if was_paused and batch.level and ordinal not in batch.raw and not (is_excerpt(record) or as_indexed(record)):
@@ -50,7 +50,10 @@ class LateValues:
             batch.sinks[ordinal].found(batch.indexes[ordinal], record)
 
     def show_stored(self, batch: ReadBatch, ordinal: int, record: bytes, others: list[bytes]) -> None:
-        """Gives the reader a record that enough owners have now stored, or reads under the key's lease if it has old news."""
+        """Gives the reader a record that enough owners have now stored.
+
+        If its newest value is old, and yet an owner has lacked it, the key is read again by a step instead.
+        """
         level = batch.level
         bucket = batch.bucket
         sink = batch.sinks[ordinal]

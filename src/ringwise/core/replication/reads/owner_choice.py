@@ -133,8 +133,8 @@ class OwnerChoice:
     def least_delay_ms(self, batch: ReadBatch) -> float:
         """Returns the age of the oldest unanswered read at the least delayed owner, up to half a request timeout.
 
-        A hedge waits so much longer. If all owners are behind, a further request would be no quicker, and add to their load
-        (B3).
+        A slow read waits so much longer before it asks a further owner. If all owners are behind, that request would be no
+        quicker, and add to their load (B3).
         """
         now_ms = self._now.now_ms
         delays_ms = []

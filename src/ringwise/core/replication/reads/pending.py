@@ -100,7 +100,7 @@ class PendingReads:
         return True
 
     def take_over(self, batch: ReadBatch, ordinal: int) -> None:
-        """Detaches the readers that have to wait from a read of whose key an owner has reported pending changes."""
+        """Takes the readers that have to wait out of a read, after an owner has reported pending changes of its key."""
         if ordinal in batch.raw or not batch.tally.is_open(ordinal):
             return
         first = batch.sinks[ordinal]

@@ -153,7 +153,7 @@ class ReadQuorum:
     # -- answers
 
     def count_synced(self, batches: list[ReadBatch]) -> None:
-        """Counts this node's own records for batches that may show only what is on the disk, now that the log is synced."""
+        """Counts this node's own records as answers for batches that have waited for the sync of its commit log."""
         for batch in batches:
             batch.end_log_wait()
             self.count(batch, batch.tally.ordinals)

@@ -201,7 +201,9 @@ class ReadCoordinator:
         return self.open.setdefault(code, batch)
 
     def _with_coordinator(self, batch: ReadBatch, slot: int, level: Level, bucket: Bucket) -> ReadBatch:
-        """Returns a batch that asks the owner to which this node has just forwarded a write of the slot (R13), or else
+        """Returns the batch for a read that has to see the writes which this node has forwarded (R13).
+
+        If the read could miss such a write of the slot, that is a batch which asks the write's coordinator. Else it is
         `batch`.
         """
         owner_set = self._owner_set[slot]
@@ -230,7 +232,10 @@ class ReadCoordinator:
                 self.quorum.send(batch)
 
     def fetch_lost(self) -> None:
-        """Reads the records that are damaged here from so many other owners that one has each acknowledged write (S4)."""
+        """Fetches the records that are damaged here from other owners (S4).
+
+        It asks so many of them that every acknowledged write is in at least one answer.
+        """
         lost = self._loader.to_fetch
         self._loader.to_fetch = []
         for record in lost:
@@ -254,7 +259,10 @@ class ReadCoordinator:
             self.quorum.send(batch)
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """Restarts the reads in ended buckets, or all reads if slots have moved (T5). That of a damaged record fails instead."""
+        """Restarts the reads in flushed or dropped buckets, or all reads if slots have moved (T5).
+
+        The fetch of a damaged record fails instead.
+        """
         sent = self.quorum.sent
         opened = self.open
         begun = [batch for batch in (*sent.values(), *opened.values()) if self._is_concerned(batch, change)]

@@ -141,8 +141,10 @@ class ReadRepair:
     # -- beyond the paper
 
     def _is_answered_otherwise(self, batch: ReadBatch, ordinal: int, record: bytes, others: list[bytes]) -> bool:
-        """Reads a linearizable key again by consensus, or shows a cache's doubtful record without a repair. Returns whether it
-        has done either. It also keeps a large value of other owners for the next read.
+        """Answers a read that must not be repaired, and returns whether this read is one.
+
+        A linearizable key is read again by consensus. A cache's record that may be outdated is shown as it is. For any other
+        read, a node that is no owner keeps a large value for the next read.
         """
         row_key = batch.row_keys[ordinal]
         sink = batch.sinks[ordinal]

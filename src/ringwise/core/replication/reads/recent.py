@@ -106,8 +106,8 @@ class RecentReads:
         return copy
 
     def _note(self, key: bytes, began_ms: float, record: bytes) -> None:
-        """Lets this node answer alone until `cache_ms` after `began_ms`, if it has the `record` that a quorum read has found
-        since.
+        """Notes that a quorum read has found `record`. If this node has it, too, it answers alone until `began_ms +
+        cache_ms`.
         """
         local_record = self._record(key)
         if (

@@ -48,7 +48,7 @@ class IssuedWrite(NamedTuple):
 
 
 class AnswerCounter(Protocol):
-    """The sender of a write batch: `WriteQuorum` in quorum.py."""
+    """Sends write batches, and counts their acknowledgements. `WriteQuorum` in quorum.py implements this interface."""
 
     def ask(self, request: WriteRequest) -> bool: ...
     def acknowledged(self, request: WriteRequest, reply: WriteReply) -> None: ...
@@ -78,7 +78,7 @@ class WriteRequest(BatchRequest["WriteBatch"]):
                 self.batch.counter.acknowledged(self, message)
 
     def note_meetings(self, reply: WriteReply) -> None:
-        """Notes the SETs that these writes hide at the peer (R11), and the transactions that they have met there (R21)."""
+        """Notes what a peer's reply says these writes have met there: SETs that they hide (R11), and transactions (R21)."""
         batch = self.batch
         for at, record in reply.hidden:
             batch.sinks[self.ordinals[at]].hides(record, batch.records[self.ordinals[at]])
@@ -133,7 +133,9 @@ class WriteBatch(QuorumBatch[WriteRequest]):
 
     @property
     def span(self) -> int:
-        """Returns which owners have to acknowledge the writes. A repair has no new writes, so it counts as WIDE."""
+        """Returns how widely the writes must be acknowledged: WIDE, ONE_DATACENTER or FEW_OWNERS (V5). A repair counts as
+        WIDE.
+        """
         if self.is_repair:
             return WIDE
         return FEW_OWNERS if self.below_majority else ONE_DATACENTER if self.replicas.distant else WIDE
@@ -149,7 +151,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         self.lacks_owner |= owner not in self.replicas.distant
 
     def count_stored(self) -> None:
-        """Counts the owner `stored_at`, which has acknowledged all rows with its vote (R12)."""
+        """Counts the owner `stored_at` towards W for all writes, because it has stored them already when it voted (R12)."""
         self.tally.add(self.stored_at, self.tally.ordinals)
         self.are_others_spare = self.is_synced and self.is_healthy and self.need == 2
 
@@ -207,9 +209,9 @@ class WriteBatch(QuorumBatch[WriteRequest]):
 
 
 def dot_of(record: bytes, actor_prefix: bytes) -> Dot | None:
-    """Returns the dot of the last version that this node has written in a record, or None if that is no value.
+    """Returns the dot of the last version that this node has written in a record, or None if there is none or it is no value.
 
-    The actors that begin with `actor_prefix` are those since the node's last start, so their versions count as later (V2).
+    Actors that begin with `actor_prefix` date from the node's last start, so their versions count as later (V2).
     """
     own = [
         each
@@ -235,10 +237,10 @@ class WriteBatches:
         self.proposed = shared.proposals  # V2: records that were proposed by Paxos, and whose dots are used up
 
     def avoid_proposed(self, row_key: bytes) -> None:
-        """Makes the next write of the key use a new actor, if this node has proposed a record for it.
+        """Makes the next write of the key use a new actor, if this node has proposed a record for the key.
 
-        Call it before a write that does not replace that record. The store lacks its dots, so they would be issued again
-        (V2).
+        Call it before a write that does not replace the proposed record. The store lacks that record's dots, so they would be
+        issued again (V2).
         """
         if row_key in self.proposed:
             self._dots.retire(self.proposed[row_key][1])
@@ -315,7 +317,7 @@ class WriteBatches:
         return batch
 
     def open_like(self, new: WriteBatch, slot: int, row_key: bytes, scope: int) -> WriteBatch:
-        """Returns the open batch for repairs or repeated writes that has the settings of `new`, or else opens `new`."""
+        """Returns an open batch with the settings of `new`, for repairs or repeated writes. If there is none, it opens `new`."""
         code = code_of(row_key) | self._topology.owner_set[slot] << GROUP_SHIFT | INTERNAL
         code |= new.blind << 18 | new.local << 17 | new.sloppy << 16 | new.in_pages << 15
         code |= new.is_repair << 14 | scope << 12 | new.is_synced << 11 | new.need

@@ -75,7 +75,7 @@ class WriteFrames:
         }
 
     def offer(self, batch: WriteBatch) -> None:
-        """Makes the chunk of a batch whose owners fetch what they lack, and logs the records that have changed here."""
+        """Encodes a batch as offers, from which its owners fetch what they lack, and logs the records that have changed here."""
         changed = [row[:4] for row in batch.rows if row[2] != row[3][:8]]
         if changed and batch.local:
             self._shared.journal.log_staged(encode_rows(changed))

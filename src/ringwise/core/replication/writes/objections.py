@@ -29,7 +29,7 @@ class Objections:
         self._deadlines = shared.timers.watch(self._objected, 0, self._check)
 
     def count(self, request: WriteRequest, reply: WriteReply, fresh: Sequence[int]) -> None:
-        """Counts an acknowledgement for the writes at the ordinals `fresh`, but puts its objections aside."""
+        """Counts an owner's acknowledgement of the writes at the ordinals `fresh`, and saves its objections for later."""
         batch = request.batch
         shadowed = {request.ordinals[at] for at, _ in reply.higher}
         if shadowed:

@@ -126,7 +126,10 @@ class WriteQuorum:
     # -- owners that are down: sloppy quorums and hints
 
     def _take_place(self, batch: WriteBatch, by_owner: dict[NodeId, Sequence[int]]) -> None:
-        """Makes this fallback node take the place of one owner, which leaves `by_owner` and gets hints instead (R2)."""
+        """Makes this node, which coordinates as a fallback node, stand in for one owner (R2).
+
+        That owner is removed from `by_owner`, so it is sent nothing, and this node keeps hints for it.
+        """
         batch.by_fallback = frozenset(batch.tally.ordinals)
         owner = self._fallbacks.own_place(batch.replicas, filter(batch.replicas.has_vote, by_owner))
         if owner is not None:

@@ -37,8 +37,9 @@ class RefusedWrites:
         return not self._stale
 
     def receive(self, request: WriteRequest, link: Link, message: WriteReply) -> None:
-        """Sends refused writes again, lets them wait for a newer topology, begins them anew as linearizable writes, or counts
-        them as missed, as the reason demands.
+        """Handles a peer's reply that refuses writes.
+
+        Depending on the reason, they are sent again, wait for a newer topology, begin anew as steps, or count as missed.
         """
         batch = request.batch
         quorum = batch.counter

@@ -116,7 +116,9 @@ class RelaySender:
         return True
 
     def receive(self, crossing: _Crossing, owner: NodeId, reply: WriteReply | None) -> None:
-        """Counts an owner's answer. After a refusal, or None from a relay that cannot reach the owner, the writes go
+        """Counts an owner's answer that a relay has brought.
+
+        If the owner refuses, or `reply` is None because the relay cannot reach it, the writes are sent to that owner
         directly.
         """
         request = crossing.waits_for.get(owner)
@@ -144,8 +146,9 @@ class RelaySender:
         self.send_directly(request)
 
     def send_directly(self, request: WriteRequest) -> None:
-        """Sends a request straight to its owner. An owner whose answer does not count gets only hints, because the link
-        between the data centres may be congested.
+        """Sends a request straight to its owner, without a relay.
+
+        An owner outside the level's scope gets hints instead, because the link between the data centres may be congested.
         """
         batch = request.batch
         if request.peer in batch.sets[request.ordinals[0]].distant or not batch.counter.ask(request):

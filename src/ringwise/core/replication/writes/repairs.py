@@ -41,7 +41,7 @@ class Repairs:
     def confirm(
         self, key: bytes, record: bytes, level: Level, sink: Sink, index: int, bucket: Bucket, names: Names = None
     ) -> None:
-        """Writes a record that a step has read back to W owners, because fewer may have it so far.
+        """Makes sure that W owners have a record which a step has read, by writing it back to them.
 
         Fallback nodes count only if the level is sloppy and too few owners are up.
         """

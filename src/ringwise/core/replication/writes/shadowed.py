@@ -244,7 +244,7 @@ class ShadowedWrites:
         return self._batches.find_write(row_key, dot) or self._ended.get(write_id) or self._ended_before.get(write_id)
 
     def note_narrow(self, writes: Iterable[tuple[bytes, bytes]], span: int) -> None:
-        """Notes what narrow writes have seen, while a wider SET is under way that they may have replaced.
+        """Remembers which versions these narrow writes have seen, if they may have replaced a wider SET that is under way.
 
         Each write is a row key and a record. It has ended on this node, or has come from another coordinator.
         """
@@ -299,10 +299,10 @@ class ShadowedWrites:
 def find_replacement(
     record: bytes, replaced: Sibling, find_write: Callable[[Dot], IssuedWrite | None]
 ) -> Sibling | None:
-    """Returns the version in `record` that has overwritten `replaced`, if it may have to be written again.
+    """Returns the version in `record` that has overwritten `replaced` and may have to be written again, or None.
 
-    `find_write` knows the writes for which that is so. The latest SET among them is preferred, because it replaces all
-    versions. Otherwise the result is that of the latest other write that has removed `replaced`.
+    Only versions whose writes `find_write` knows qualify. The latest SET among them is preferred, because it replaces all
+    versions. Without a SET, the result is the latest version whose write has removed `replaced`.
     """
     sets: list[Sibling] = []
     others: list[Sibling] = []

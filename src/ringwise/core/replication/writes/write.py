@@ -260,7 +260,7 @@ class WriteCoordinator:
             self._note_sets((row_key,), (record,))
 
     def _stamp_for(self, write: Write, forwarded: int, slot: int, local_record: bytes) -> int:
-        """Returns a stamp above all that the write replaces: `forwarded` if that will do, or else a new one.
+        """Returns the stamp for a write: the `forwarded` one if it is above all that the write replaces, and else a new one.
 
         Raises a Failure if the client's context is too far in the future, unless the key has a stamp as great (V7).
         """
@@ -293,7 +293,9 @@ class WriteCoordinator:
         bucket: Bucket,
         is_chosen: bool = False,
     ) -> WriteBatch | None:
-        """Returns the open batch for a write, as `_open_batch` does, and opens one only if necessary."""
+        """Returns the open batch for a write, and opens one if necessary. Returns None if the write is refused or has to
+        wait.
+        """
         if row_key in self._open_reads:
             self.seal()
         code = bucket.code | self._groups[self._owner_set[slot]] | level.code | NOT_BLIND * (not blind)
