@@ -92,8 +92,8 @@ class StepAcceptor(VoteTable):
         self.after_log(logged, any(each.is_synced for each in message.questions))
 
     def _vote_for(self, link: Link, message: PrepareStep | AcceptStep) -> StepVote:
-        """Returns the vote on another node's question. If that vote completes the majority for some changes, this node also
-        stores them as ordinary records, unless they may hide a plain SET.
+        """Returns this node's vote on another node's prepare or accept. If that vote completes the majority for an accept,
+        this node also stores the changes as ordinary records, unless they may hide a plain SET.
         """
         self._shared.requests += 1
         if isinstance(message, PrepareStep):
@@ -253,7 +253,7 @@ class StepAcceptor(VoteTable):
         return refusals.STALE if is_void or topology.changed[slot] > epoch else 0
 
     def _check_read_only(self, message: PrepareStep) -> StepVote:
-        """Returns the vote on a read-only check, which tells the keys that differ here, and whether a step is open."""
+        """Answers a prepare without a ballot. The vote lists the keys whose records differ here, and says if a step is open."""
         accepted = NO_BALLOT
         if (group := self.votes_on(message.name, message.scope)) is not None:
             self._settle(group, message.settled)

@@ -147,10 +147,10 @@ class Agreement:
     def _ask_for_promises(
         self, row_keys: list[bytes], checksums: list[bytes], only_reads: bool, promised_by: NodeId
     ) -> tuple[Round, PrepareStep]:
-        """Sends the prepare, adds this node's own vote, and waits for a majority. Raises a Failure if none agrees.
+        """Sends the prepare, adds this node's own vote, and waits for a majority. Raises a Failure if no majority agrees.
 
-        A read-only check without grants asks only fixed voters, and raises LeaseLost if they do not agree. The steps then request
-        a lease, because that request can turn to other owners.
+        A read-only check that runs without a lease asks only the owners chosen at first, and raises LeaseLost if they do not
+        agree. The steps then request a lease, because that request can turn to other owners.
         """
         acceptor = self._acceptor
         lease = self._lease
@@ -186,10 +186,10 @@ class Agreement:
         return newest
 
     def _is_read(self, round_: Round, question: PrepareStep, newest: bytes) -> bool:
-        """Returns whether a key whose checksums were equal in this round needs no further read.
+        """Returns whether this prepare counts as a quorum read of the keys whose checksums were equal.
 
-        `newest`, the greatest ballot that a voter has accepted, must have been settled when this node asked. Otherwise an owner
-        may have compared its records just before it stored the changes of that ballot.
+        For that, `newest`, the greatest ballot that a voter has accepted, must have been settled when this node asked.
+        Otherwise an owner may have compared its records just before it stored the changes of that ballot.
         """
         replicas = round_.replicas
         is_enough = replicas.votes(round_.agreed, reading=True) >= replicas.needed(self._lease.level.r)

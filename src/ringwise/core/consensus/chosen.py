@@ -36,7 +36,9 @@ KeyChange: TypeAlias = tuple[LeasedKey, bytes, bytes]
 
 
 def _merged(local: bytes, present: bytes, after: bytes) -> bytes:
-    """Returns `to_store` of these records. Raises Busy if `present` cannot be merged with `after`, or PageUnreadable."""
+    """Returns the record to store after steps have turned `local` into `after`, if this node has `present` by now. Raises
+    Busy if `present` cannot be merged with `after`, or PageUnreadable.
+    """
     if present is not local and refuses(present, after):
         raise Busy(NOT_STORED)
     return to_store(local, present, after)
@@ -71,12 +73,13 @@ class ChosenChanges:
         is_chosen: bool = True,
         are_own: bool = False,
     ) -> bool:
-        """Begins to write the changes of some keys of one group in one message. Each `LeasedKey` gets the outcome of its write.
-        Returns False if no write has begun. Then either one key has got the failure, or `again` will be called.
+        """Begins to write the changes of some keys of one group in one message. Each `LeasedKey` gets the outcome of its
+        write. Returns False if no write has begun. Then either one key has got the failure, or `again` will be called.
 
-        `stored_at` is an owner that has the changes already, or b"". If they would hide a plain SET that has arrived since
-        `since_ms`, that SET is written again (R11). Unless `is_chosen` is set, the write may be refused for lack of room.
-        `are_own` says that the changes were made from this node's records alone, which spares the checks for foreign data.
+        `stored_at` is an owner that has the changes already, or b"". If the changes would hide a plain SET that has arrived
+        since `since_ms`, that SET is written again (R11). Unless `is_chosen` is set, the write may be refused for lack of
+        room. `are_own` says that the changes were made from this node's records alone, which spares the checks for foreign
+        data.
         """
         # hot path
         merged = []
@@ -179,7 +182,7 @@ class Writer:
 
 
 class Change(Struct, LeasedKey, eq=False):
-    """The change of one key whose owners all had the same record, and the sink of its write."""
+    """The change of one key, made from a record that all compared owners had. It is also the sink of the change's write."""
 
     _writer: Writer
     slot: int

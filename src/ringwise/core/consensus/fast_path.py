@@ -100,7 +100,7 @@ class FastPath:
         return record if not may_be_evicted and self._keys.is_promised(queue.lease, prepare, record) else None
 
     def run(self, queue: KeyQueue, prepare: Prepare, record: bytes, then: End) -> None:
-        """Runs the steps on `record`, the result of `promised_record`, proposes their change, and gives `then` the ending."""
+        """Runs the queue's steps on `record`, and proposes their change. `then` is told how the attempt has ended."""
         # hot path
         lease = queue.lease
         level = without_fallbacks(lease.level) if lease.level.sloppy else lease.level
@@ -207,7 +207,7 @@ class FastPath:
         self._unlogged[kind].append(proposal)
 
     def _send(self, logged: _Proposals) -> None:
-        """Asks the other owners to accept proposals on which this node's own votes are in the log."""
+        """Asks the other owners to accept the proposals in `logged`, now that the log has this node's own votes on them."""
         if logged is self._unlogged:  # A log that has failed keeps its offset.
             self._log_offset = -1
         for (_, _, _, epoch, is_synced), proposals in logged.items():

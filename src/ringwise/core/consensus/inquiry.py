@@ -33,7 +33,9 @@ _TAKEN, _DROPPED, _UNTOLD = b"+", b"-", b"?"
 
 
 class _Question(Step, kw_only=True):
-    """A step that looks for a change's dot in the key's record. At another node it is a plain read, and tells nothing."""
+    """A step that looks for a change's dot in the key's record, to learn whether the change has taken effect. If it is
+    forwarded to another node, it runs there as a plain read, and gives no verdict.
+    """
 
     key: bytes
     row_key: bytes
@@ -146,7 +148,9 @@ class Inquiry:
         return own is not None and may_learn_outcome(self._shared, self._slot, self._level, own.arrived_ms)
 
     def _run_again(self) -> None:
-        """Runs the steps again, after their write has had no effect. A forwarded or late step is refused instead."""
+        """Runs the steps again, after their write has had no effect. A step that was forwarded, or is past its deadline, is
+        refused instead.
+        """
         for each in self._steps:
             if each.sink.is_forwarded() or self._terms.is_late(self._slot, each):  # R1: its sender may have given up
                 each.sink.failed(each.index, Busy(OVERTAKEN))
@@ -163,10 +167,11 @@ class Inquiry:
                 each.refuse(self._failure)
 
     def _deliver(self, waiting: Waiting) -> None:
-        """Sends the postponed reply of a step if this node's record shows that its write has taken effect, or else fails it.
+        """Ends a step whose reply was postponed. The step gets the reply if this node's record shows its write, and else
+        fails.
 
-        For a proposed write, the dot is conclusive, because a later step has finished or dropped the write by now (R12). After a
-        fenced write, the record must be exactly the written one, because another update may have run beside it (R11).
+        For a write proposed by Paxos, the dot is conclusive, because a later step has finished or dropped the write by now
+        (R12). Without Paxos, the record must be exactly the written one, because another update may have run beside it (R11).
         """
         if self._undecided is not None:
             record = self._store.find(self._slot, self._undecided.row_key)

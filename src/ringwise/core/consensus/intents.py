@@ -15,7 +15,7 @@ _SYNCED, _UNSYNCED = b"s", b"-"
 
 
 class Placement(NamedTuple):
-    """Names the large copy (V11), as of a COPY or RENAME, on which the decision of a transaction depends.
+    """Names the large copy (V11) of a COPY or RENAME in a transaction, which commits only if that copy is stored.
 
     The owners keep such a copy aside until it is stored under its key, and a restart loses it. So they cannot promise to
     store it after the decision. Instead, it is stored once all other participants are prepared, and the transaction commits

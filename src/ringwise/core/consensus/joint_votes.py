@@ -28,7 +28,7 @@ from ringwise.core.peers.messages import BulkGroup, NodeId
 
 
 class Proposal(Protocol):
-    """The terms on which a transaction's participant asks for a vote."""
+    """The leaseholder, ballot and settings with which a transaction asks an owner for a vote."""
 
     peer: NodeId
     ballot: bytes

@@ -74,7 +74,7 @@ class Waiting(Struct, eq=False):
 
 
 class Undecided(NamedTuple):
-    """One change that steps have proposed (R12), and that another leaseholder may still finish or drop."""
+    """A change that steps have proposed (R12), with an unknown outcome: another leaseholder may still finish or drop it."""
 
     key: bytes
     row_key: bytes
@@ -85,7 +85,7 @@ class Undecided(NamedTuple):
 
 
 class Ending(Struct, frozen=True):
-    """How an attempt has ended. The outcomes of its steps are in the steps."""
+    """The result of an attempt as a whole, such as a failure or the need to run again. Each step keeps its own outcome."""
 
     failure: Failure | None = None
     written: bytes = b""  # This is the new checksum of the key that gives the lease its name, if that was written.
@@ -124,7 +124,7 @@ class KeyQueue(Struct, eq=False):
         self.waiting.append(waiting)
 
     def start(self, level: Level) -> None:
-        """Moves the first steps from `waiting` to `running`, as far as they have this level and fit into one attempt."""
+        """Moves steps from the front of `waiting` to `running`, while they have this level and fit into one attempt."""
         # hot path
         waiting = self.waiting
         if level.synced:
@@ -177,19 +177,21 @@ class KeyQueue(Struct, eq=False):
         self.needs = max(self.needs, needs)
 
     def require_again(self, needs: int) -> None:
-        """Raises `needs` for the repetition of a failed attempt, or resets it if no running step is left to repeat."""
+        """Notes that the running steps, even if they only read, need at least `needs`, a GRANT or a PROMISE, when they are
+        tried again. If no step is running, the queue needs NOTHING again.
+        """
         self.needs = max(self.needs, needs) if self.running else NOTHING
 
     def note_fallback(self) -> None:
-        """Tells the sinks of the running steps that a fallback node has counted towards the quorum. A script also widens the
-        queue, because only a proposer can tell it about the fallback node.
+        """Tells the sinks of the running steps that a fallback node has counted towards the quorum. If a script is among the
+        steps, this also calls for a `Proposer`, because nothing else can tell a script about the fallback node.
         """
         self.is_wide |= self.may_widen()
         for each in self.running:
             each.sink.fallback_counted(each.index)
 
     def note_checksum(self, checksum: bytes, now_ms: float) -> float:
-        """Notes the key's present checksum. Returns the time of the last call that found it changed, or minus infinity."""
+        """Notes the key's present checksum, and returns when it was last seen to change, or minus infinity if never."""
         last, changed_ms = self.progress or (checksum, -inf)
         if checksum != last:
             changed_ms = now_ms
@@ -202,7 +204,9 @@ class KeyQueue(Struct, eq=False):
     # -- what the running steps need
 
     def must_agree(self) -> bool:
-        """Returns whether the running steps need Paxos: one of them decides, and their level has a majority of several owners."""
+        """Returns whether the running steps need Paxos. They do if one is a deciding step, their level reads and writes a
+        majority, and this node is not a majority by itself.
+        """
         lease = self.lease
         return lease.is_exact and len(lease.owners) != 1 and True in map(_decides, self.running)
 

@@ -40,8 +40,8 @@ class LeasedKey(Sink):
         self.all_answered = asks_all  # type: ignore[misc]
 
     def note_evicted_write(self) -> None:
-        """Notes that the record may be outdated, because one owner has evicted a write that another has missed (S7). No owner has
-        that write any more, so this also cancels the second read.
+        """Notes that the record may be outdated, because one owner has evicted a write that another has missed (S7). No owner
+        has that write any more, so the key is not read again at all owners.
         """
         self.is_remnant = True  # type: ignore[misc]
         self.all_answered = bool(self.all_answered)  # type: ignore[misc]

@@ -47,7 +47,9 @@ from ringwise.core.transfer.copying import Copying
 
 @dataclass(eq=False)
 class _HintQuestion(Request):
-    """Calls `then` for each owner that has a hint for a key, and no record (S7)."""
+    """A request that asks owners whether they have evicted a write of a key that another owner has missed (S7). It calls
+    `then` for each owner that has a hint for the key, but no record.
+    """
 
     id: int
     started_ms: float
@@ -131,10 +133,10 @@ class LeasedKeys:
         self._reads.get(key.key, level, key, SECOND_READ * again, key.bucket, key.names, ordered=False, raw=True)
 
     def _ask_for_hints(self, key: LeasedKey) -> None:
-        """Asks whether an owner has evicted a write of the key that another has missed, and notes that in `key` (S7).
+        """Asks the owners whether one has evicted a write of the key that another has missed, and notes that in `key` (S7).
 
         Nothing waits for the answers. They arrive in time, because the caller's read follows on the same connections. If this
-        node lacks the key, it asks only until repair has compared it with all those owners.
+        node lacks the key, and anti-entropy has already compared this node with all those owners, nobody is asked.
         """
         peers = self._peers
         slot = key.slot
@@ -159,7 +161,9 @@ class LeasedKeys:
         return self._topology.changed[lease.slot] > lease.epoch or lease.row_key[:BUCKET_BYTES] not in self._live
 
     def has_regained_majority(self, lease: Lease) -> bool:
-        """Returns whether a sloppy lease was taken without a majority, and a majority is back, which may grant it elsewhere."""
+        """Returns whether a majority of the owners is up again, after this node has taken the lease without one at a sloppy
+        level. That majority may grant the lease to another node.
+        """
         if lease.owners or lease.is_exact:
             return False
         replicas = self._topology.in_scope(self._topology.owner_set[lease.slot], lease.level.read_scope)
@@ -167,8 +171,8 @@ class LeasedKeys:
         return replicas.needed(lease.level.r) >= replicas.needed(MAJORITY) and replicas.is_majority(up)
 
     def may_check(self, queue: KeyQueue) -> bool:
-        """Returns whether a read-only check may replace the prepare of the queue's steps (R12). For that, the owners that were
-        chosen for the lease must be enough for both a read and a write at its level.
+        """Returns whether the queue's steps may just compare checksums, by a read-only check, instead of sending a prepare
+        (R12). For that, the owners that were chosen for the lease must be enough for both a read and a write at its level.
         """
         lease = queue.lease
         replicas = self._topology.in_scope(self._topology.owner_set[lease.slot], lease.level.read_scope)
@@ -193,12 +197,12 @@ class LeasedKeys:
         return self.acceptor.is_calm(lease.row_key, prepare.ballot, prepare.settled)
 
     def share_used(self, lease: Lease) -> float:
-        """Returns the lease's age as a share of the request timeout. A long step in its slot restarts that age."""
+        """Returns the lease's age as a fraction of the request timeout. A long step in its slot (B6) resets that age to 0."""
         return (self._now.now_ms - self._long_steps.since_ms(lease.slot, lease.began_ms)) / self._peers.timeout_ms
 
     def working_copy_of(self, key: LeasedKey, record: bytes, is_merged: bool, lease: Lease) -> WorkingCopy:
-        """Returns a working copy of `record`, and sets `key.record` and `key.floor`. `is_merged` says that the record includes
-        versions from other owners.
+        """Returns a working copy of `record`, and notes in `key` the record and the stamp that the steps will write with.
+        `is_merged` says that the record includes versions from other owners.
         """
         # hot path
         wall_ms = self._now.wall_ms
@@ -218,8 +222,9 @@ class LeasedKeys:
         return WorkingCopy(record, wall_ms, wall_ms, self._dots, self._clock, key.bucket, evicted_stamp, stamp)
 
     def hide_evicted(self, working_copy: WorkingCopy, slot: int, row_key: bytes) -> None:
-        """Has the write of a working copy include a tombstone that is older than the steps' changes. A majority lacks the key,
-        perhaps through eviction, and the tombstone deletes an old value that another owner may still have (S7).
+        """Marks a working copy, so that a tombstone is written along with the steps' changes, with an older stamp than
+        theirs. A majority lacks the key, perhaps through eviction, and the tombstone deletes an old value that another owner
+        may still have (S7).
         """
         upto = max(self._eviction.may_lack_upto(slot, row_key), working_copy.stamp)
         working_copy.evicted_stamp = max(1, min(upto, self._shared.eviction_marks.upto(row_key)))
@@ -256,8 +261,9 @@ class LeasedKeys:
         return stamp
 
     def with_tombstone(self, working_copy: WorkingCopy) -> bytes:
-        """Returns the record of a working copy, with a tombstone if the key may have been evicted and has no plain value or
-        tombstone. So the old members and increments of another owner do not merge into a key that has begun anew (S7).
+        """Returns the record to write for a working copy. If the key may have been evicted, and the record has neither a
+        plain value nor a tombstone, a tombstone is added. It keeps another owner's old members and increments out of the new
+        key (S7).
         """
         record = working_copy.whole()
         if working_copy.evicted_stamp is None or (record and versions.newest(record) is not None):
@@ -284,7 +290,7 @@ class LeasedKeys:
         return EVICTED in (own, *lease.told)
 
     def without_remnant(self, record: bytes) -> bytes:
-        """Returns the record with a tombstone that deletes it, for when other owners may have evicted a later write (S7)."""
+        """Returns the record with its value deleted, for when other owners may have evicted a later write of the key (S7)."""
         self._dots.retire(record)  # V2: a plain SET may come before this tombstone is stored
         return self._dots.write(record, DELETE_KEY, versions.max_stamp(record) + 1)
 

@@ -129,8 +129,8 @@ class LinearizableKeys:
         return is_worth
 
     def is_first_in_each(self, bucket: Bucket, record: bytes) -> bool:
-        """Returns whether a linearizable operation on this record needs a majority in each data centre. It does while the key is
-        an ordinary one, which may have writes that only one data centre knows (V10).
+        """Returns whether a linearizable operation on this record needs a majority in each data centre. It does until the key
+        has become linearizable, because an ordinary key may have writes that only one data centre knows (V10).
         """
         return self._topology.spans_datacenters and bucket.level is not LINEARIZABLE and not is_linearizable(record)
 
@@ -165,7 +165,9 @@ class _Written(Shown):
 
 @dataclass(eq=False, slots=True)
 class _Read(Shown):
-    """The sink of a linearizable read. If something has expired, it runs one step to record that. What expires later is shown."""
+    """The sink of a linearizable read. If the key or a field has expired, it runs a step that removes them before it replies.
+    It does so only once, so the reply still includes what expires during that step.
+    """
 
     _keys: LinearizableKeys
     _key: bytes

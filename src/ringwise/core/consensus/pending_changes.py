@@ -62,7 +62,9 @@ def _is_evictable(change: bytes, upto: int) -> bool:
 
 
 def _has_passed(change: bytes, record: bytes) -> bool:
-    """Returns whether the pending `change` has not seen the value in `record`, and the record does not include it yet."""
+    """Returns whether the pending `change` is concurrent with the plain value in `record`: the change has not seen that
+    value, and the record does not include the change yet.
+    """
     if deltas.is_delta(change) and shadowing.is_hidden(record, record):  # an earlier race has left that value
         return False
     if not is_state_or_delta(change) or (value := versions.newest(head_of(record))) is None:

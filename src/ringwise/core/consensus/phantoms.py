@@ -43,7 +43,7 @@ class Phantoms:
         self.watches: dict[tuple[bytes, bytes], PatternWatch] = {}  # by the decision of their step, and their pattern
 
     def begin(self, decision: bytes, pattern: bytes, prefix: bytes, in_use: Iterable[bytes], now_ms: float) -> None:
-        """Starts a watch with the matching keys among `in_use`, the row keys of the open steps."""
+        """Starts to watch a pattern for a transaction, and notes the matches among `in_use`, the row keys of the open steps."""
         self.watches.setdefault((decision, pattern), PatternWatch(prefix, matcher(pattern), now_ms)).note(in_use)
 
     def note(self, row_keys: list[bytes]) -> None:

@@ -64,7 +64,7 @@ EarlierRun: TypeAlias = tuple[bytes, bytes, WorkingCopy]
 
 
 class Proposers:
-    """Starts the proposers of a node. They call `run` to queue a further step that they need, or one that was put off."""
+    """Starts the proposers of a node. A proposer calls `run` to queue a step of its own, or a step that it has postponed."""
 
     def __init__(self, shared: SharedState, keys: LeasedKeys, run: Run, resolve: Resolve) -> None:
         self.shared = shared
@@ -73,8 +73,10 @@ class Proposers:
         self.has_committed = partial(resolve, run)
 
     def start(self, queue: KeyQueue, is_read: bool, then: End, earlier: EarlierRun | None = None) -> None:
-        """Starts a proposer for the queue's running steps, and gives `then` its ending. `is_read` says that the grants count as a
-        read of the key that names the lease. If the steps have already run, the proposer goes on from `earlier`.
+        """Starts a proposer for the queue's running steps. `then` is told how the attempt has ended.
+
+        `is_read` says that the checksums in the grants count as a read of the queue's own key. If the steps have already run,
+        the proposer goes on from their result `earlier`.
         """
         proposer = Proposer(self, queue, is_read)
         if earlier is not None:
@@ -139,7 +141,9 @@ class Proposer:
     # -- run and prepare
 
     def _run_and_prepare(self) -> Survey:
-        """Repeats runs, comparisons and reads until a run has used the records that a majority has, and returns its survey."""
+        """Runs the steps, and has the owners compare the keys that they have used, until the steps have run on the records
+        that a majority has. Keys that differ are read in between. Returns the `Survey` of that last run.
+        """
         reads = self.reads
         is_just_confirmed = False
         while True:
@@ -200,8 +204,10 @@ class Proposer:
         return bool(survey.uncompared) or (survey.has_changed and not survey.unread)
 
     def _note_change(self) -> None:
-        """Counts that a key has changed after the owners compared it. After several such changes, or when time is short, plain
-        SETs of the group have to wait (R20). Otherwise a run on busy keys might never find them all unchanged.
+        """Counts one more case of a key that has changed after the owners compared it.
+
+        After several cases, or when time is short, this makes the plain SETs of the group wait (R20). Otherwise steps on busy
+        keys might never find them all unchanged.
         """
         queue = self._queue
         now = self._shared.now
@@ -220,10 +226,10 @@ class Proposer:
             self._gives_up_ms = inf
 
     def _needs_promise(self, survey: Survey) -> bool:
-        """Returns whether the run needs a prepare, or a further one.
+        """Returns whether a prepare has to be sent, or sent again, before the steps' changes can be written.
 
-        Steps that use only the key that names the lease usually need none, because their write is fenced (R11). They do if one of
-        them decides, if an earlier step is open, or if no owner has granted the lease.
+        Steps on a single key usually need no prepare, because the fence checks their write (R11). They need one if there is a
+        deciding step among them, if an earlier step is open, or if no owner has granted the lease.
         """
         reads = self.reads
         agreement = self._agreement
@@ -241,7 +247,8 @@ class Proposer:
         return not (agreement.may_change if survey.writes else reads.is_confirmed)
 
     def _begin_round(self, is_counted: bool) -> bool:
-        """Returns whether another round of reads or prepares may be sent. Raises Busy if the keys keep changing under the lock.
+        """Returns whether another round of reads or prepares may be sent. Raises Busy if the keys keep changing although
+        plain SETs are held back.
 
         When time is running out, it fails the steps that use unread keys, or all steps if none does, and returns False. Any
         remaining steps then run again.
@@ -352,10 +359,11 @@ class Proposer:
     # -- accept
 
     def _may_go_on(self, survey: Survey) -> bool:
-        """Returns whether the changes of the last run may be proposed now.
+        """Returns whether the steps' changes may be proposed now. Raises Busy if pending changes need a large copy that this
+        node lacks, and that another owner may have.
 
-        If not, it first waits, for a large copy (V11) or for a backup (S8), and the caller has to survey the keys again. Raises
-        Busy if this node lacks a pending large copy that is not known to be lost.
+        Before it returns False, it waits for a large copy (V11) or for a backup (S8). The caller then has to check the keys
+        again.
         """
         reads = self.reads
         queue = self._queue
@@ -381,7 +389,7 @@ class Proposer:
         return False
 
     def _write_set(self, survey: Survey) -> WriteSet | None:
-        """Returns the changes of the last run, or None if the fiber has waited and the keys have to be surveyed again."""
+        """Collects and returns the steps' changes, or returns None after a wait, so that the keys are checked again."""
         reads = self.reads
         is_agreed = self._agreement is not None
         writes = WriteSet(reads, self._keys, self._shared, self._queue)
@@ -445,9 +453,9 @@ class Proposer:
         return Ending(failure, writes.written if writes else b"", undecided, self._agreement is None)
 
     def _put_off(self, last: Waiting, unstaged: Unstaged) -> None:
-        """Postpones the step `last`, because the owners have not yet received a large copy that it needs (V11).
-
-        For its first copy, the step leaves the queue, so that other steps go on. For a further one, it waits for the next lease.
+        """Postpones the step `last`, because the owners have not yet received a large copy that it needs (V11). If this is
+        the step's first large copy, the step leaves the queue meanwhile, so that other steps go on. Otherwise it waits for
+        the next lease.
         """
         queue = self._queue
         if unstaged.is_first:

@@ -51,7 +51,7 @@ PAGE_NAMES = 250
 
 
 class Survey(Struct, eq=False):
-    """The keys of the last run, by what they still need."""
+    """The keys that the last run has used, in lists by what has to happen to them next, such as a read or a comparison."""
 
     waits: int  # How often the fiber had waited before the survey. If it has waited since, the keys may have changed.
     writes: bool
@@ -194,7 +194,9 @@ class ReadSet(WorkingCopies):
             raise failure
 
     def _within_step(self, work: Work) -> None:
-        """Runs `work`, which may wait. Its failure aborts all steps, so that it does not become the reply to one command."""
+        """Runs `work`, which may wait, in the middle of a step. A Failure of `work` is raised as Aborted, which ends all
+        steps instead of becoming the reply to one command.
+        """
         try:
             work()
         except Failure as failure:
@@ -203,7 +205,7 @@ class ReadSet(WorkingCopies):
 
     @property
     def _may_use_linearizable(self) -> bool:
-        """Whether this run may use linearizable keys. Pending changes may at any level, as they are chosen or about to be."""
+        """Whether this run may use linearizable keys. It may at a linearizable level, or if it only finishes pending changes."""
         return self.is_linearizable or bool(self.pending)
 
     def keys(self) -> list[bytes]:
@@ -291,7 +293,7 @@ class ReadSet(WorkingCopies):
         return any(waiting.is_abandoned() for waiting, outcome in ran if not isinstance(outcome, Failure))
 
     def adopt(self, key: bytes, record: bytes, working_copy: WorkingCopy) -> None:
-        """Takes over the run of a `ShortCut`, which has turned `record` into `working_copy`, and left outcomes in the steps."""
+        """Takes over the results of steps that a `ShortCut` has already run, which turned `record` into `working_copy`."""
         self._begin_run(working_copy.now_ms)
         self.outcomes = [each.outcome for each in self._queue.running]
         self._adopt_key(key, record, working_copy)
@@ -310,8 +312,8 @@ class ReadSet(WorkingCopies):
     def outdate(self, runs_fewer: bool = False) -> None:
         """Notes that the steps have to run again. With `runs_fewer`, the second half of them goes back into the queue.
 
-        That is for a key that has changed while the run was waiting, which could happen in every run. After enough halving, the
-        run either no longer waits, or has only one long step (B6).
+        Callers set `runs_fewer` if a key has changed while the run was waiting, which could happen in every run. After enough
+        halving, the run either no longer waits, or has only one long step (B6).
         """
         self.is_outdated = True
         if runs_fewer and not self.pending:
@@ -323,7 +325,7 @@ class ReadSet(WorkingCopies):
         self.forget_reads()
 
     def turn_to_other_lane(self) -> None:
-        """Forgets all keys. The next run has no steps, and only ends an open step in the lane of the lease's new level."""
+        """Resets this object for a run without steps, whose only purpose is to end an open step in the group's other lane."""
         self._forget_keys()
         self.ends_other_lane = self.is_outdated = True
         self.is_linearizable = self.is_sloppy = self._makes_linearizable = False
@@ -386,7 +388,7 @@ class ReadSet(WorkingCopies):
     # -- after a run
 
     def survey(self, is_agreed: bool) -> Survey:
-        """Sorts the keys of the last run by what they still need. `is_agreed` says that a ballot is under way."""
+        """Returns which keys of the last run still have to be read or compared. `is_agreed` says that a ballot is under way."""
         # hot path
         if len(self.working_copies) > PACED_AT_ONCE and not is_in_slices():
             return self._shared.long_steps.run(self._queue.slot, self.survey, is_agreed)
@@ -418,8 +420,8 @@ class ReadSet(WorkingCopies):
         return all(self._still_counts(used_key, find(used_key.slot, used_key.row_key)) for used_key in changed)
 
     def note_expiries(self) -> None:
-        """Outdates the run if it would bring back a key or a field that has expired since it began. A GET does not wait for the
-        steps, so it may already have reported that key or field as gone.
+        """Has the steps run again if their changes would bring back a key or a field that has expired since the run began. A
+        GET does not wait for the steps, so it may already have reported that key or field as gone.
         """
         if not (self.bucket.grouped or self.pending or self.wall_ms == self._shared.now.wall_ms):
             self._shared.long_steps.run(self._queue.slot, self._note_expiries, self.wall_ms, self._shared.now.wall_ms)

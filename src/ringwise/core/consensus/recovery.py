@@ -114,7 +114,9 @@ class Settling:
         return self._timers.first(self._now.now_ms + LOOK_SHARE * timeout_ms, *idle_ms)
 
     def _check_joint_votes(self) -> bool:
-        """Forgets old settled joint votes, and takes an idle open one apart. Returns whether more work may be left."""
+        """Tidies the votes that cover several groups of a transaction (joint_votes.py). It forgets old settled votes, and
+        splits one idle open vote into a vote for each group. Returns whether more work may be left.
+        """
         acceptor = self._acceptor
         now_ms = self._now.now_ms
         count = 0
@@ -129,7 +131,7 @@ class Settling:
         return count >= CHECKED_MAX or vote is not None
 
     def _shrink_some(self) -> bool:
-        """Logs some old votes again without their settled changes, also for busy groups. Returns whether more may be left."""
+        """Logs some old votes again, to drop their settled changes from the log. Returns whether more may be left."""
         acceptor = self._acceptor
         old_ms = self._now.now_ms - self._config.request_timeout_ms * SHRINK_SHARE
         old = takewhile(lambda item: item[1] <= old_ms, acceptor.logged_ms.items())
@@ -142,7 +144,9 @@ class Settling:
         return CHECKED_MAX in (len(lanes), len(joint))
 
     def _check_some(self) -> bool:
-        """Takes the next groups one stage further towards being forgotten. Returns whether more should follow at once."""
+        """Looks at the next few groups, and for each idle group ends its open step, tells the other owners that it is
+        settled, or forgets it. Returns whether the caller should go on with more groups at once.
+        """
         acceptor = self._acceptor
         blocked = 0
         notices: _Notices = defaultdict(list)
@@ -183,7 +187,9 @@ class Settling:
             self._finish(b"{%b}" % tag if can_be_tag(tag) else tag, _LEVELS.get(group.scope, STRONG), bucket)
 
     def _tell_all(self, name: bytes, group: GroupVotes, notices: _Notices) -> bool:
-        """Adds a notice for each other owner in this data centre. Returns False, and adds none, if one of them is down."""
+        """Queues in `notices`, for each other owner in this data centre, the news that the group's last step is settled.
+        Returns False, and queues nothing, if one of these owners is down.
+        """
         self._acceptor.shrink(group)
         replicas = self._topology.in_scope(self._topology.owner_set[group.slot], group.scope)
         untold = {*replicas.writers} - {self._peers.me, *replicas.distant}
@@ -214,10 +220,10 @@ class Settling:
     # -- moves
 
     def holds_up(self, peer: NodeId) -> bool:
-        """Returns whether this node must still refuse to list its keys for a peer that wants to repair or copy them (T4).
+        """Returns whether a peer that wants to repair or copy this node's keys still has to wait (T4).
 
-        It must while it has leases or open steps from before the last change of owners. It also must while the peer is a new
-        owner that lacks this node's settled ballots, and the call then starts to send these.
+        The peer waits while this node has leases or open steps from before the last change of owners. A new owner also waits
+        until it has this node's settled ballots, which this call starts to send.
         """
         acceptor = self._acceptor
         topology = self._topology

@@ -51,7 +51,7 @@ def _no_patience() -> float:
 
 
 class Rounds:
-    """What the rounds of a node share."""
+    """The services that all Paxos rounds of a node use. It notices moved slots, and tells the owners of settled steps."""
 
     def __init__(self, shared: SharedState, polls: Polls, acceptor: StepAcceptor, leases: Leases) -> None:
         self._topology = shared.topology
@@ -113,7 +113,7 @@ class Round(Poll):
         self.votes: dict[NodeId, StepVote] = {}  # the first vote of each owner, which may be a refusal
 
     def send(self, question: Question, voters: Iterable[NodeId], rows_for_others: Sequence[Row] = ()) -> None:
-        """Sends the question to the voters. With `rows_for_others`, any further owners get only those rows."""
+        """Sends a prepare or accept to the voters. With `rows_for_others`, owners that are asked later get only those rows."""
         # hot path
         self.frame = encode(question)
         if isinstance(question, AcceptSteps):

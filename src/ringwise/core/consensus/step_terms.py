@@ -25,11 +25,15 @@ class StepTerms:
         self._linearizable = linearizable
 
     def shown(self, step: Step, sink: Sink) -> Sink:
-        """Wraps `sink` so that it gets linearizable records as a client may see them, unless the step yields replies instead."""
+        """Returns a sink that converts a linearizable record into what a client may see, and passes that to `sink`. Returns
+        `sink` itself if the step produces replies and not records.
+        """
         return sink if step.name == COMMANDS or isinstance(sink, Shown) else Shown(sink, self._now)
 
     def make_linearizable(self, waiting: Waiting, bucket: Bucket, converts_keys: bool = False) -> None:
-        """Raises a step's level to what a linearizable key needs. With `converts_keys`, the keys that it changes become such."""
+        """Raises a step's level to what a linearizable key needs. With `converts_keys`, the step also makes the keys that it
+        changes linearizable.
+        """
         # hot path
         slot = bucket.slot_of(waiting.key)
         is_several = waiting.step.is_several

@@ -16,7 +16,7 @@ from ringwise.core.sink import NullSink
 
 
 class Group(Protocol):
-    """What a used key reports its reads and writes to: the `ReadSet` of its steps (read_set.py)."""
+    """The receiver of the results of a `UsedKey`'s reads and writes. `ReadSet` (read_set.py) implements it."""
 
     def note_fallback(self) -> None: ...
     def found(self, used_key: UsedKey, record: bytes, is_second: bool) -> None: ...

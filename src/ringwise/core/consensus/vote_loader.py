@@ -25,8 +25,8 @@ GROUPS_AT_ONCE = 256  # So many take a few milliseconds.
 
 
 class VoteLoader:
-    """Loads this node's logged votes, and calls `then` at the end. `restore` gets each lane, its vote and the checksum of its
-    row, and may get a later vote of the same lane afterwards.
+    """Loads this node's logged votes, and calls `then` at the end. For each vote, it calls `restore` with the lane, the vote
+    and the checksum of its row. A later vote of the same lane may follow.
     """
 
     def __init__(

@@ -208,7 +208,7 @@ class VoteTable:
         return group.settled if (group := self.groups.get(lane_of(name, scope))) else NO_BALLOT
 
     def scope_at(self, slot: int, scope: int) -> int:
-        """Returns the scope in which steps on a slot are agreed. LOCAL becomes EVERYWHERE if no owner is distant."""
+        """Returns whose majority agrees on a slot's steps: `scope`, or EVERYWHERE if all owners are in this data centre."""
         is_whole = scope == LOCAL and not self._topology.in_scope(self._topology.owner_set[slot], LOCAL).distant
         return EVERYWHERE if is_whole else scope
 
@@ -295,8 +295,8 @@ class VoteTable:
     # -- votes without a prepare of their own (fast_path.py, transactions/voter.py)
 
     def is_calm(self, name: bytes, ballot: bytes, settled: bytes | None = None) -> bool:
-        """Returns whether this node could promise the ballot for a group, and would have no earlier step to report. If `settled`
-        is given, this node must not have accepted a later ballot.
+        """Returns whether a group has no open step here, and `ballot` is above all that this node has promised for the group.
+        If `settled` is given, this node must also not have accepted a ballot later than `settled`.
         """
         # hot path
         if name in self.granter.open_groups or name + LOCAL_LANE in self.groups:
@@ -368,7 +368,9 @@ class VoteTable:
     def accept_row(
         self, name: bytes, ballot: bytes, epoch: int, row: Row, is_synced: bool = False, receipt: Row | None = None
     ) -> None:
-        """Accepts and logs the change of one key, with its `receipt` if it has one. No greater ballot may be promised."""
+        """Accepts and logs the change of one key, and its `receipt` if any. The caller has checked that no greater ballot is
+        promised.
+        """
         # hot path
         slot, row_key, base, record = row
         if (group := self.votes_on(name)) is None or group.asked != ballot:  # else its grant has done this

@@ -57,8 +57,8 @@ class _Question:
 
 
 class WriteBarriers:
-    """Sends the write barriers of this node, and answers those of others. `floors` has, by slot, the stamp that forwarded writes
-    have to exceed because of these answers.
+    """Sends the write barriers of this node, and answers those of other nodes. After such an answer, `floors` has for each
+    slot the stamp that forwarded writes have to exceed.
     """
 
     def __init__(self, shared: SharedState, floors: dict[int, int]) -> None:
@@ -82,7 +82,9 @@ class WriteBarriers:
         self._turn.on(turn_end.BARRIER_REPLIES, self.answer)
 
     def is_needed(self, level: Level, bucket: Bucket) -> bool:
-        """Returns whether updates at this level need a barrier while barriers are on. Grouped buckets lease even their SETs."""
+        """Returns whether an update at this level needs a write barrier, provided that barriers are switched on. In a grouped
+        bucket it never does, because even SETs take the lease there.
+        """
         if self._topology.spans_datacenters:
             return not bucket.grouped and (level.read_scope == LOCAL or level.is_default)
         return not bucket.grouped and (level.sloppy or level.repair)
@@ -172,8 +174,8 @@ class WriteBarriers:
             self._turn.next |= turn_end.BARRIER_REPLIES
 
     def _answer(self, question: _Question) -> bool:
-        """Answers a barrier if its node has acknowledged this node's earlier writes in its slots. Returns True if it has
-        answered, or if the barrier is so old that nobody waits for it.
+        """Answers another node's barrier, if that node has acknowledged this node's earlier writes in the barrier's slots.
+        Returns True if the answer is sent, or if the barrier is so old that nobody waits for it.
         """
         question.last_id = question.last_id or self._peers.next_id()
         peer = question.link.peer

@@ -133,7 +133,9 @@ class Lease:
             self.told += (None,)
 
     def forgo_grants(self) -> bool:
-        """Notes that the steps will run without grants. Returns whether a comparison at the chosen owners would be a read."""
+        """Notes that the steps will run without asking for the lease. Returns whether the chosen owners are enough for a
+        read, so that equal checksums at these owners can replace one.
+        """
         is_read = self.is_exact and not self.told
         self.told = (None,)
         self.request = None
@@ -170,7 +172,7 @@ class Lease:
         self.barrier_stamp = stamp
 
     def take_ballot(self) -> bytes:
-        """Returns the ballot that was promised with the grant, or b"". Releasing the lease then no longer withdraws it."""
+        """Hands the caller the ballot that was promised with the grant, or b"". A release then no longer withdraws it."""
         prepare = self.prepare
         self.prepare = None
         return b"" if prepare is None else prepare.ballot
@@ -184,8 +186,9 @@ class Lease:
     # -- for the fence
 
     def note_acknowledgement(self, owner: NodeId, batch_id: int, term: int) -> None:
-        """Notes that `owner` has acknowledged the write `batch_id`. That confirms the lease if this is the granting owner, the
-        write was sent after the request for the lease, and the owner's `term` is still that of its grant.
+        """Notes that `owner` has acknowledged the write `batch_id`. That confirms the lease if `owner` has granted it, the
+        write was sent after the request for the lease, and `term`, the owner's count of lost grants, has not risen since the
+        grant.
         """
         # hot path
         if self.is_confirmed is None:
@@ -239,7 +242,7 @@ class _Request(Request):
 
 
 def _fewest(me: NodeId, others: list[NodeId], are_enough: Callable[[Collection[NodeId]], bool]) -> list[NodeId]:
-    """Returns `me` and as few of `others` as are enough, preferring earlier ones. Returns an empty list if all are too few."""
+    """Returns `me` and the fewest of `others` that satisfy `are_enough`, preferring earlier ones, or [] if even all do not."""
     chosen = [me]
     for owner in others:
         if not are_enough(chosen):
@@ -282,9 +285,10 @@ class Leases:
         self._turn.on(turn_end.LEASES, self.seal)
 
     def acquire(self, lease: Lease, level: Level, only_chooses: bool = False, prepare: Prepare | None = None) -> None:
-        """Asks a majority of the owners for the lease, with `prepare` if that is possible. Calls `lease.then`, now or later.
+        """Asks a majority of the owners for the lease, and sends `prepare` along if possible. Calls `lease.then`, now or
+        later.
 
-        If the level reads less than a majority, or none is up, no owner is asked, and the lease counts as held. With
+        If the level reads less than a majority, or no majority is up, no owner is asked, and the lease counts as held. With
         `only_chooses`, this only picks the owners. It then asks nobody, and does not call `lease.then`.
         """
         # hot path
@@ -312,8 +316,10 @@ class Leases:
     def voters(
         self, number: int, level: Level, avoided: Mapping[NodeId, int], unable: Container[NodeId]
     ) -> tuple[NodeId, ...]:
-        """Returns the other owners in the set `number` with which this node is a majority and satisfies R and W (R17). Those with
-        a lower penalty in `avoided` are preferred, and those in `unable` never chosen. Raises QuorumNotReached if too few are up.
+        """Returns the other owners that a transaction asks for votes (R17). With this node, they are a majority of the owner
+        set `number`, and satisfy R and W. Raises QuorumNotReached if too few are up.
+
+        Owners with a lower penalty in `avoided` are preferred, and those in `unable` are never chosen.
         """
         # hot path
         if self._checked_ms != self._now.now_ms or self._checked_epoch != self._topology.epoch:
@@ -357,8 +363,8 @@ class Leases:
             self._choices = {}
 
     def _choose(self, number: int, level: Level, is_lease: bool = True) -> _Choice:
-        """Chooses the owners in the set `number` to ask for leases at this level. It chooses none if the level reads less than a
-        majority, or if no majority is up. Except in that last case, the choice is cached.
+        """Chooses which owners of the owner set `number` to ask for leases at this level, and caches the choice. It chooses
+        none if the level reads less than a majority. Nor does it if no majority is up, and that result is not cached.
         """
         replicas = self._topology.in_scope(number, level.read_scope)
         need = replicas.needed(level.r)

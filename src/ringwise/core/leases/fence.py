@@ -63,7 +63,9 @@ class Fences:
             _Question(self._polls, lease, self._local, checksum, then)
 
     def _check_granter(self, write: _Write) -> float:
-        """Stops waiting if the granting owner's acknowledgement is overdue, so that all are asked. Returns when to check next."""
+        """Stops waiting for the granting owner's acknowledgement of a write if it is overdue. All owners are then asked to
+        confirm the lease. Returns when to check next.
+        """
         if self._now.now_ms < (due_ms := write.stored_ms + self._peers.hedge_ms(write.lease.owners)):
             return due_ms
         write.lease.give_up_granter()

@@ -160,7 +160,7 @@ class Granter:
         return record if at_ms >= since_ms else b""
 
     def has_held_since_set(self, peer: NodeId, row_key: bytes) -> bool:
-        """Returns whether `peer` has held the lease since the plain SET of a key in `with_sets` arrived."""
+        """Returns whether `peer` holds the key's lease, and has held it since the remembered plain SET of the key arrived."""
         leaseholder = self._leaseholders.get(group_row(row_key))
         return leaseholder is not None and leaseholder[0].peer == peer and leaseholder[0] is self._sets[row_key][2]
 
@@ -201,15 +201,17 @@ class Granter:
             self._kept.pop(slot)()
 
     def has_older(self) -> bool:
-        """Returns whether a lease here is from before its slot last moved. Its holder may still write, so a new owner must not
-        copy keys yet (T4).
+        """Returns whether any lease here was granted before its slot last changed owners. The holder of such a lease may
+        still write, so a new owner must not copy keys yet (T4).
         """
         changed = self._topology.changed
         return any(asker.epoch < changed[slot] for asker, slot, _ in self._leaseholders.values())
 
     def checksum(self, row_key: bytes, record: bytes | None) -> bytes | None:
-        """Returns what a grant tells of this node's `record`: usually its checksum, None if it is not in memory, UNKNOWN if it
-        may lack the last update, or else IS_LINEARIZABLE, IN_GROUP or EVICTED.
+        """Returns the checksum of this node's `record` for a grant, or None if the record is not in memory.
+
+        A marker replaces the checksum if the key is linearizable (IS_LINEARIZABLE), its group has an open step (IN_GROUP), a
+        write that another owner has missed was evicted (EVICTED), or the record may lack the last update (UNKNOWN).
         """
         if record and is_linearizable(record):
             return IS_LINEARIZABLE
@@ -242,10 +244,10 @@ class Granter:
         return True
 
     def release(self, peer: NodeId, upto: int, row_key: bytes, written: bytes) -> None:
-        """Ends the lease of `peer` on a key, or removes `peer` from its queue, unless the id of its request is above `upto`.
+        """Ends the lease of `peer` on a key, or removes `peer` from the key's queue. A request with an id above `upto` stays.
 
         `written` is the checksum of the record that `peer` has written, or b"". If this node's record differs, that write may
-        still be on its way, so later grants tell UNKNOWN.
+        still be on its way, so later grants carry UNKNOWN instead of a checksum.
         """
         # hot path
         leaseholder = self._leaseholders.get(row_key)
@@ -441,7 +443,9 @@ class Granter:
         return True
 
     def answer_confirmation(self, link: Link, message: ConfirmLease) -> None:
-        """Answers a fence, after loading the record if need be. A message without a checksum only renews, and gets no answer."""
+        """Tells a leaseholder whether this owner confirms its write (fence.py), after loading the record if need be. A
+        message without a checksum only renews the lease, and gets no answer.
+        """
 
         def answer(confirms: bool) -> None:
             self._peers.post(link, encode(ConfirmReply(message.id, confirms)))
@@ -470,8 +474,8 @@ class Granter:
         self._end_early([item for item in self._leaseholders.items() if item[1][0].peer == peer])
 
     def _expire(self) -> float:
-        """Ends the leases that were not renewed within the request timeout, and forgets SETs and doubts of that age. Returns when
-        to run next. The timeout is always the same, so nothing that is added later expires before then.
+        """Ends the leases that were not renewed within the request timeout. It also forgets plain SETs, and notes of writes
+        that may still arrive, of that age. Returns when to run next.
         """
         late_ms = self._now.now_ms - self._peers.timeout_ms
         if self._leaseholders:
@@ -493,7 +497,7 @@ class Granter:
 
     def _end_early(self, held: list[tuple[bytes, tuple[Asker, int, float]]]) -> None:
         """Ends these leases without a release, and tells their holders. The write of such a holder may still arrive, so later
-        grants tell UNKNOWN.
+        grants carry UNKNOWN instead of a checksum.
         """
         for row_key, leaseholder in held:
             if self._leaseholders.get(row_key) is leaseholder:

@@ -82,7 +82,7 @@ def copied_entries(record: bytes, wall_ms: int) -> list[bytes]:
 
 
 def _copied_fields(record: bytes, wall_ms: int) -> list[bytes]:
-    """Returns the fields and values of a hash in turn. If some fields expire, a last item encodes their names and expiries."""
+    """Returns a hash as a list of alternating fields and values. If fields expire, a last item encodes their expiries."""
     fields = reading.fields_in(HASH, record, wall_ms)
     pairs = [part for pair in _in_order(fields.values().items()) for part in pair]
     names = paced(pairs[::2]) if fields.last_expiry_ms() else ()
@@ -145,8 +145,8 @@ def read_context(record: bytes) -> bytes:
 
 
 def forget(working_copy: WorkingCopy, context: bytes) -> None:
-    """Deletes those versions of a RENAME's source that `context` covers, and keeps later ones. If a later value exists, it
-    writes a member tombstone, because an ordinary one could hide that value.
+    """Deletes those versions of a RENAME's source that `context` covers, and keeps later versions. If a later value exists,
+    it writes the kind of tombstone that SREM leaves, because an ordinary tombstone could hide that value.
     """
     seen = msgspec.msgpack.decode(context, type=Context)
     siblings = versions.living_versions(working_copy.record)
@@ -163,8 +163,8 @@ def forget(working_copy: WorkingCopy, context: bytes) -> None:
 
 
 def move_out(working_copy: WorkingCopy, context: bytes) -> None:
-    """Does as `forget`, but deletes all versions if the key was incremented since the copy. The caller then has to copy the
-    record from just before this call again. Raises OverLimit if it exceeds RECORD_BYTES_MAX.
+    """Deletes a RENAME's source as `forget` does. If the key was incremented since the copy, it deletes all versions, and the
+    caller has to copy the record from just before this call. Raises OverLimit if the record exceeds RECORD_BYTES_MAX.
     """
     if records.size_of(working_copy.record) > RECORD_BYTES_MAX:
         raise OverLimit(SOURCE_STAYS)
@@ -185,7 +185,9 @@ def has_later_increments(record: bytes, context: bytes) -> bool:
 
 
 def later_versions(record: bytes, seen: Context) -> Iterable[Sibling]:
-    """Returns the versions that `seen` does not cover. Of a large collection, it usually reads only their pages."""
+    """Returns the versions in `record` that the context `seen` does not cover. In a large collection, it usually reads only
+    the pages that hold such versions.
+    """
     if (state := as_indexed(record)) is None:
         return unseen(records.unpack(record).siblings, DotSet(seen))
     few, are_left = sift(state, sieve := Seen.by(seen))

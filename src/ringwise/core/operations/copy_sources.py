@@ -22,7 +22,7 @@ _HEAD_KEY = stream_rows.HEAD_NAME.removeprefix(stream_rows.NAME_LENGTH)
 
 
 def source_in(role: str, record: bytes, wall_ms: int) -> Source:
-    """Returns the collection of the content type `role` in `record`, as the source of a large copy."""
+    """Returns a `Source`, from which a large copy reads the collection in `record`. `role` is the collection's content type."""
     if role == MEMBER:
         return _Set(role, record, wall_ms)
     if role == LIST.entry and (all_ := elements(record, wall_ms)) is not None:

@@ -38,7 +38,7 @@ _FROM_ZERO = re.compile(NO_CUT + rb"(-?[1-9][0-9]{0,17}|0)").fullmatch
 
 
 class _Sum(Struct, gc=False):
-    """Increments that are not in the record yet. They are written as one contribution, which replaces this node's last one."""
+    """Increments that are not in the record yet. They are written together, as this node's new share of the counter."""
 
     tag: bytes
     base: Sibling | None
@@ -79,8 +79,9 @@ def increment(working_copy: WorkingCopy, amount: bytes, is_decimal: bool = False
 
 
 def _begun_at_zero(record: bytes, wall_ms: int, amount: Number) -> _Sum | None:
-    """Returns a pending increment by `amount`, whose `number` is the value before it, if the record is absent or a simple
-    counter: one with only integer increments that was never SET, and has not expired. Otherwise returns None.
+    """Returns a `_Sum` that adds `amount` to an absent key or a simple counter, or None for any other record. A simple
+    counter has only integer increments, was never SET, and has not expired. The sum's `number` is the value before the
+    increment.
     """
     # hot path
     number = 0
@@ -142,8 +143,8 @@ def _number(working_copy: WorkingCopy) -> tuple[list[Sibling], VisibleValue]:
 
 
 def _leftovers(siblings: list[Sibling], value: VisibleValue, wall_ms: int) -> list[Sibling]:
-    """Returns the versions that an expired value has left, and that the next increment replaces. A second version with the dot
-    of a counted one is no leftover: two nodes have written the same RW.INCR (V9).
+    """Returns the versions that remain of an expired value, which the next increment has to replace. A version with the same
+    dot as an increment that counts is not returned, because two nodes have then written the same RW.INCR (V9).
     """
     if value.base is not None or len(siblings) == len(value.contributions) + (value.expiry_ms > 0):
         return []

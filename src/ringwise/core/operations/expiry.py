@@ -13,9 +13,11 @@ PLAIN = 16  # a condition of GETEX: the value must be plain
 
 
 def expire(working_copy: WorkingCopy, expiry_ms: int, conditions: int = 0) -> tuple[bool, bytes | None]:
-    """Sets the key's expiry if `conditions`, such as NX or GT, are met. 0 removes the expiry, and a past time deletes the key.
+    """Sets the key's expiry if `conditions`, such as NX or GT, are met. 0 removes the expiry, and a past time deletes the
+    key.
 
-    Returns whether the key was changed, and, with the condition PLAIN, the value, which must then be a string.
+    Returns whether the key was changed, and its value for GETEX. That command sets the condition PLAIN, which demands a
+    string.
     """
     record = working_copy.whole()
     if (large := to_keep_value(record)) is None:

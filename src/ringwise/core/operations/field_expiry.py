@@ -66,7 +66,9 @@ def _meets(condition: int, old_ms: float, new_ms: int) -> bool:
 
 
 def fields_set(working_copy: WorkingCopy, bytes_max: int, expiry_ms: int, pairs: Sequence[bytes]) -> None:
-    """Sets fields and values, which `pairs` alternates, for HSETEX. Their expiry may be 0 for none, or KEEP."""
+    """Sets the fields of a hash with one expiry, for HSETEX. `pairs` alternates fields and values. An `expiry_ms` of 0 means
+    no expiry, and KEEP leaves each field's expiry as it is.
+    """
     if not expiry_ms or is_past(working_copy, expiry_ms):
         hash_set(working_copy, 0 if expiry_ms else bytes_max, *pairs)
         if expiry_ms:

@@ -76,8 +76,8 @@ class WorkingCopies:
         raise no_step(self.bucket, "a script cannot list keys that are spread over the cluster")
 
     def working_copy(self, key: bytes, changes: bool = False) -> WorkingCopy:
-        """Does as `open`, and saves the record for `undo` at the key's first use since the last savepoint. Successive changes of
-        a collection become one write, as long as they are few (B5).
+        """Returns the working copy of a key, and saves its record for `undo` at the key's first use since the last savepoint.
+        Successive changes of a collection become one write, as long as they are few (B5).
         """
         # hot path
         working_copy = self.open(key, changes)
@@ -131,8 +131,10 @@ class _OneWorkingCopy(WorkingCopies):
 
 
 class _Attempt(_OneWorkingCopy):
-    """Gives a step only its leased key, which is nearly always enough. The step may add to pending increments or pushes (B5).
-    Those cannot be undone, so an undo raises OutOfReach, and all steps of the attempt run again on the whole group.
+    """The working copies of a step that is first tried on its leased key alone, which is nearly always enough.
+
+    The step may add to the key's pending increments or pushes (B5). Those cannot be undone, so an undo raises OutOfReach, and
+    all steps of the attempt run again on the whole group.
     """
 
     _has_added = False

@@ -24,12 +24,12 @@ def decision_key(run: bytes, stamp: int, chance: int) -> bytes:
 
 
 def receipt_key(group: bytes, run: bytes, stamp: int, chance: int) -> bytes:
-    """Returns a unique key in this group, for a receipt. The other arguments are those of `decision_key`."""
+    """Returns a unique key for a receipt in this group. `run` names the process that makes the key, and `chance` is random."""
     unique = b"receipt:%b:%x:%x" % (run.hex().encode(), stamp, chance)
     return b"{%b}%b" % (group, unique) if can_be_tag(group) else b"{}%b:%b" % (unique, group)
 
 
 def origin_of(key: bytes) -> tuple[bytes, int] | None:
-    """Returns the run and the stamp in an internal key, or None for any other key."""
+    """Returns the process and the stamp that are named in the key of a decision or receipt, or None for any other key."""
     match = is_internal_key(key)
     return (bytes.fromhex(match["run"].decode()), int(match["stamp"], 16)) if match else None

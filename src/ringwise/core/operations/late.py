@@ -47,7 +47,9 @@ def with_late(state: bytes, late: bytes) -> bytes:
 
 
 def _with_late_in_pages(state: bytes, late: bytes) -> bytes:
-    """Does as `with_late` if one record is a large collection. One member stands for it, so it is never in memory as a whole."""
+    """Merges the ordinary record `late` into the linearizable record `state`, if either is a large collection. The rules are
+    applied to one sample member, so the collection is never in memory as a whole.
+    """
     merged = versions.merge(
         state, with_linearizable_flag(late) if has_linearizable_flag(state) and is_set_aside(late) else late
     )
@@ -90,8 +92,8 @@ def _with_one_member(record: bytes, is_newest: bool) -> list[Sibling]:
 def _kept(
     kept: list[Sibling], agreed: list[Sibling], seen: DotSet, is_in_late: Callable[[Sibling], bool]
 ) -> list[Sibling]:
-    """Returns which versions of a plain merge, `kept`, a linearizable key keeps. Before the merge, it had the versions `agreed`,
-    and had seen the dots `seen`.
+    """Returns the versions that a linearizable key keeps after a late write, out of `kept`, the result of an ordinary merge.
+    Before the merge, the key had the versions `agreed`, and had seen the dots `seen`.
     """
     new = set(versions.unseen(kept, seen))
     value = newest_of(kept)
@@ -144,8 +146,9 @@ def merge_late(working_copy: WorkingCopy, incarnation: bytes, late: bytes) -> No
 
 
 def drop_removed(working_copy: WorkingCopy, *pairs: bytes) -> None:
-    """Drops what some removed members have left. `pairs` alternates their names and digests, and a changed member is skipped.
-    The caller must have made sure that no delayed increment of them can still arrive (V8).
+    """Drops the markers that removed members have left in a collection. `pairs` alternates the members' names and digests,
+    and a member whose digest has changed is skipped. The caller has made sure that no delayed increment can still arrive
+    (V8).
     """
     digests = zip(pairs[::2], pairs[1::2], strict=True)
     if names := [name for name, digest in digests if removals.digest_of_member(working_copy.record, name) == digest]:

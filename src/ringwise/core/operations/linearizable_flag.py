@@ -1,5 +1,5 @@
-"""What a linearizable step does to a record beside its operations (V10): it converts a register of 0.4.0, ends what has expired,
-and adds the linearizable flag."""
+"""What a linearizable step does to a record beside its operations (V10): it converts a register, ends what has expired, and
+adds the linearizable flag. A *register* is the record of a linearizable key as releases up to 0.4.0 wrote it."""
 
 from __future__ import annotations
 
@@ -58,7 +58,9 @@ def mark(working_copy: WorkingCopy) -> None:
 
 
 def merge_counted(answers: Sequence[bytes], owners: int) -> bytes:
-    """Merges the records of a majority of the key's `owners`, if `needs_count` says so. The result still needs settling."""
+    """Merges the records that a majority of the key's `owners` have returned, if the key is still a register. The state that
+    counts depends on how many owners have accepted it. The result is a register, which an agreed step still has to convert.
+    """
     agreed = register.lasting(answers, answers, owners)
     ordinary = sorted(filter(None, map(register.ordinary_state, answers)), key=versions.max_stamp)
     state = reduce(versions.merge, ordinary, b"") if agreed is None else reduce(with_late, ordinary, state_of(agreed))
@@ -66,7 +68,9 @@ def merge_counted(answers: Sequence[bytes], owners: int) -> bytes:
 
 
 def with_majority(local: bytes, read: bytes) -> bytes:
-    """Returns the record on which a linearizable step runs, if a read of a majority has found `read`."""
+    """Returns the record on which a linearizable step runs: the merge of this node's record `local` and the result `read` of
+    a majority read. If `read` is a register, it includes `local` already, and is usually returned as it is.
+    """
     if register.is_register(read) and not has_linearizable_flag(local):
         return read  # `merge_counted` has counted this node's register, too
     return versions.merge(local, read)
@@ -96,8 +100,7 @@ def merge_saved(
 
 
 def with_flag(record: bytes, dots: DotSource) -> bytes:
-    """Returns a linearizable record with its flag: a register is converted, and any other record has the flag already.
-
+    """Converts a register into a record with the linearizable flag. Any other record has the flag, and is returned unchanged.
     A majority of the owners must hold this same register, or it must come from `merge_counted`.
     """
     if not register.is_register(record):

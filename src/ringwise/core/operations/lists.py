@@ -170,8 +170,8 @@ def list_pop(working_copy: WorkingCopy, left: bool, count: int) -> list[bytes] |
 def list_trim(working_copy: WorkingCopy, start: int, stop: int, most: int = 0) -> list[tuple[bool, Stretch]]:
     """Trims the list as LTRIM does, and returns [].
 
-    If `most` is not 0 and more elements would go, it removes nothing. It then returns, for each end to trim, whether it is the
-    left one, and the stretch that `list_remove` can remove in parts.
+    If `most` is not 0 and more than `most` elements would go, it removes nothing. It returns instead, for each end to trim,
+    whether that is the left end, and the `low`, `high` and `stamp` with which `list_remove` can remove the elements in parts.
     """
     ends = working_copy.sum if type(working_copy.sum) is _Ends else _Ends(working_copy)
     first, end = span(start, stop, size := ends.number)
@@ -223,10 +223,10 @@ def list_insert(working_copy: WorkingCopy, bytes_max: int, before: bool, pivot: 
 def list_remove(
     working_copy: WorkingCopy, left: bool, most: int, low: SortKey, high: SortKey, stamp: int, *equal: bytes
 ) -> tuple[int, Stretch | None]:
-    """Removes up to `most` elements with sort keys from `low` to `high`, from one end on. Returns their number, and the stretch
-    for the next call, or None if nothing is left.
+    """Removes up to `most` elements with sort keys from `low` to `high`, beginning at the left or the right. Returns how many
+    it has removed, and the `low`, `high` and `stamp` for the next call, or None if nothing is left.
 
-    A `most` of 0 means all. With `equal`, only elements with that value count. Those written after a nonzero `stamp` stay.
+    A `most` of 0 means all. With `equal`, only elements with that value count. Elements written after a nonzero `stamp` stay.
     """
     elements = _elements(working_copy)
     stamp = stamp or versions.max_stamp(working_copy.record)

@@ -105,8 +105,8 @@ def restore_collection(
     role: bytes,
     *values: bytes,
 ) -> int:
-    """Writes a saved collection, given as for `load_collection` or `load_entries`, if `judge` allows it. Raises
-    CollectionTooLarge, OverQuota and DisksFull.
+    """Writes a saved collection if the key is absent. With `replaces`, it also overwrites a different value. The collection
+    is given as for `load_collection` or `load_entries`. Raises CollectionTooLarge, OverQuota and DisksFull.
     """
     verdict = judge(working_copy.record, working_copy.wall_ms, role.decode(), count, digest, replaces)
     if verdict == Verdict.WRITTEN:
@@ -117,8 +117,8 @@ def restore_collection(
 
 
 def judge(record: bytes, wall_ms: int, role: str, count: int, digest: bytes, replaces: bool) -> Verdict:
-    """Returns WRITTEN if a saved collection is to be written over `record`, and otherwise the reason. `count` and `digest` are
-    its `fingerprint`. A different value is overwritten only with `replaces`.
+    """Decides whether a saved collection is written over `record`. Returns WRITTEN if the key is absent, or differs and
+    `replaces` is set. Any other `Verdict` says why not. `count` and `digest` are the saved collection's `fingerprint`.
     """
     shown = reading.visible_version(record, wall_ms)
     if shown is None:

@@ -1,7 +1,8 @@
 """Hashes (hashes.py) and sorted sets (sorted_sets.py) share these changes of their fields (V9).
 
-A change writes a version for each field. If that replaces a version on which a cut depends, it writes a member tombstone
-with the cut, too.
+A change writes a version for each field. The *cut* is the stamp of the last deletion or expiry, and keeps increments of the old
+value from counting (core/data/types/or_map.py). A change that replaces the version with that stamp saves the cut in a
+member tombstone.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ def with_headroom(bytes_max: int) -> int:
 def contribute(
     working_copy: WorkingCopy, fields: Fields, name: bytes, field: Field, actor: bytes, total: bytes, bytes_max: int
 ) -> None:
-    """Writes `total` as the new contribution of `actor` to the field `name`, in place of its earlier ones."""
+    """Writes `total`, the sum of all that `actor` has added to the field `name`, in place of that actor's earlier sums."""
     new = {name: (fields.kind.contribution, pack_field(name, field.tag + total))}
     origin = working_copy.origin(actor, field.base, field.counted)
     bytes_max = with_headroom(bytes_max) if field.exists else bytes_max
@@ -65,8 +66,8 @@ def contribute(
 
 
 def remove_fields(working_copy: WorkingCopy, fields: Fields, names: Sequence[bytes]) -> int:
-    """Removes fields, and returns how many existed. One that was ever incremented leaves a removal, so that a delayed increment
-    does not bring its total back.
+    """Removes fields, and returns how many existed. A field that was ever incremented leaves a marker of its removal, so that
+    a delayed increment does not bring its total back.
     """
     if len(names) > AT_ONCE:
         return in_parts(
@@ -89,8 +90,8 @@ def remove_fields(working_copy: WorkingCopy, fields: Fields, names: Sequence[byt
 def replace_all(
     working_copy: WorkingCopy, kind: Kind, bytes_max: int, entries: list[tuple[str, bytes]], flags: int = 0
 ) -> None:
-    """Replaces whatever the key holds by a collection of these entries. The old record's greatest stamp becomes the cut, so that
-    a delayed increment of an old member does not count.
+    """Replaces whatever the key holds by a hash or sorted set of these entries. The old record's greatest stamp becomes the
+    cut, so that a delayed increment of an old member does not count.
     """
     record = working_copy.record
     tombstones = (

@@ -95,9 +95,9 @@ class StepWithReceipt(WideStep, kw_only=True):
         return [self.receipt_key, *self.step.parts()]
 
     def run(self, working_copy: WorkingCopy) -> bytes:
-        """Runs the first try on a single key, and stores the receipt if the step has changed the key.
-
-        Raises OutOfReach if `run_in` is needed: for a repeated try, an emptied bucket, or a working copy without a `receipt`.
+        """Runs the step's first try on a single key, and returns the receipt, which is stored if the step has changed the
+        key. Raises OutOfReach if `run_in` is needed: for a repeated try, an emptied bucket, or a working copy without a
+        `receipt`.
         """
         # hot path
         if working_copy.receipt is None or self.is_repeated or working_copy.bucket.prefix != self.prefix:

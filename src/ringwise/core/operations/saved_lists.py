@@ -64,7 +64,9 @@ def _has(present: Elements, sort_key: bytes) -> bool:
 
 
 def _may_have_copies(present: Elements, stored: range, sort_key: bytes) -> Spans:
-    """Returns where the present list may have the element of this sort key at another sort key."""
+    """Returns the ranges of indices at which the present list may hold the saved element `sort_key` under another sort key.
+    `stored` has the indices of the elements that were stored, and not pushed.
+    """
     is_stored = sort_key.startswith(STORED)
     if not (stored or is_stored):
         return ()
@@ -78,9 +80,10 @@ def _may_have_copies(present: Elements, stored: range, sort_key: bytes) -> Spans
 
 
 def _counts(present: Elements, spans: Spans, members: Sequence[Member], index: int) -> Counter[bytes]:
-    """Counts the values of the members in these spans, until all members are accounted for.
+    """Counts how often the values of the saved `members` occur within `spans` of the present list.
 
-    It begins where a list with the same contents has them, near `index`. So only an absent member makes it read all spans.
+    It stops once it has found all members. It begins near `index`, where an unchanged list has them, so it reads all spans
+    only if a member is absent.
     """
     needed = {member.value: member.occurrence for member in members}
     counts: Counter[bytes] = Counter()

@@ -148,8 +148,9 @@ def _merge_members(working_copy: WorkingCopy, bytes_max: int, part: SavedPart) -
 
 
 def _adds_up(working_copy: WorkingCopy, part: SavedPart, shown: Sibling | None) -> bool:
-    """Returns whether a saved string is a number to add like an increment. It is if increments alone have made the key's value,
-    or, for an absent key, the saved number.
+    """Returns whether a saved string is to be added to the key's value like an increment. The saved string must be a number,
+    and the key's value must come from increments alone. If the key is absent, the saved number must come from increments
+    alone.
     """
     if not part.members:
         return False
@@ -179,10 +180,11 @@ def _add_to_counter(working_copy: WorkingCopy, saved: Member, sessions: bytes) -
 
 
 def _includes(working_copy: WorkingCopy, contributions: Sequence[Sibling], saved: Member) -> bool:
-    """Returns whether a counter includes the saved number already, because a contribution has one of its origins.
+    """Returns whether a counter includes the saved number already. It does if a contribution has one of the number's origins.
 
-    A number that was set, as by a RENAME, is never added to a counter that is certainly older, because it may be its copy. A
-    newer counter can have a slightly smaller origin, because clocks differ and an increment backdates its stamp (R11).
+    It also counts as included if the number was set, as by a RENAME, and the counter is certainly older, because the number
+    may be a copy of that counter. "Certainly" allows for clocks that differ, and for increments that backdate their stamps
+    (R11).
     """
     certainly_older = min(saved.origins) - stamp_at(working_copy.clock.max_offset_ms)
     if not saved.is_counter and any(each.flags < certainly_older for each in contributions):
@@ -198,7 +200,7 @@ def _checked_amount(counter: HasNumber, saved: Member) -> bytes:
 
 
 def _leave_own_contribution(working_copy: WorkingCopy, contributions: Sequence[Sibling]) -> None:
-    """Makes this node's next write use a new actor, if a write of its present one would replace one of these contributions."""
+    """Keeps this node's next write from replacing one of these contributions, by switching to a new actor if need be."""
     actor = working_copy.dots.last_actor(working_copy.record)
     if any(each.actor == actor for each in contributions):
         working_copy.dots.retire(working_copy.record)
@@ -249,8 +251,8 @@ def _add_to_field(working_copy: WorkingCopy, bytes_max: int, kind: Kind, saved: 
 
 
 def _merge_rows(working_copy: WorkingCopy, bytes_max: int, rows: dict[bytes, bytes]) -> None:
-    """Adds the saved rows that the key's stream lacks, and moves its head and its groups past the added entries where that is
-    safe.
+    """Adds the saved rows that the key's stream lacks, and updates the stream's last id and counts. A consumer group skips
+    the added entries that it had delivered before, unless it would then also skip an undelivered entry.
     """
     stream = streams.stream_of(working_copy)
     absent = [row for row in rows.values() if not (row.startswith((GROUPS, HEAD)) or _has_row(stream, row))]

@@ -39,7 +39,7 @@ SavedSibling: TypeAlias = tuple[bytes, str, Number, Number]  # It has value, con
 
 
 class Member(Struct, array_like=True, gc=False):
-    """A member of a set or sorted set, a field, an element with its sort key, a row of a stream, or a number without a name."""
+    """One item of a saved value: a member, a hash field, a list element, a row of a stream, or the number in a string."""
 
     name: bytes
     value: bytes = b""
@@ -79,7 +79,7 @@ def saved_siblings(shown: Sequence[Sibling]) -> list[SavedSibling]:
 
 
 def sessions_in(record: bytes) -> bytes:
-    """Returns the token of a context with the increments of RW.INCR that a record has seen, or b"" if there are none."""
+    """Returns a context token that names the RW.INCR increments which a record has seen, or b"" if it has seen none."""
     vector, cloud = ([dot for dot in dots if is_session(dot[0])] for dots in versions.seen_dots(record).lists())
     return Context(vector, cloud).token() if vector or cloud else b""
 
@@ -109,7 +109,7 @@ def parts_of(record: bytes, shown: Sibling, wall_ms: int) -> Iterator[SavedPart]
 
 
 def _numbered(members: Iterator[Member]) -> Iterator[Member]:
-    """Yields the elements of a list, each with its `occurrence`."""
+    """Yields a list's elements, each with its `occurrence`: 1 for the first with its value, 2 for the second, and so on."""
     counts: dict[int, int] = {}
     for member in members:
         digest = xxh3_64_intdigest(member.value)
@@ -148,7 +148,7 @@ def _without_time(row: bytes) -> bytes:
 
 
 def _as_number(record: bytes, shown: Sibling, wall_ms: int) -> list[Member]:
-    """Returns one member with the string's value if that is a number, and otherwise none."""
+    """Returns a list with one nameless `Member` that holds the string's value, or [] if that value is no number."""
     try:
         number_of(shown.value)
     except NotANumber:

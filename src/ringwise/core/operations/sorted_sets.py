@@ -107,7 +107,9 @@ def score_pop(working_copy: WorkingCopy, count: int, highest: bool) -> Ranked:
 
 
 def score_take(working_copy: WorkingCopy, count: int, highest: bool) -> Ranked:
-    """Does as `score_pop`, for ZMPOP and the blocking pops. Its sender gets the result, and not the key's records (table.py)."""
+    """Pops members as `score_pop` does, for ZMPOP and the blocking pops. It has a name of its own so that a node which
+    forwards it gets the popped members back, and not the key's records (table.py).
+    """
     return score_pop(working_copy, count, highest)
 
 
@@ -123,10 +125,8 @@ def score_remove_range(working_copy: WorkingCopy, by: bytes, start: bytes, stop:
 def score_remove_part(
     working_copy: WorkingCopy, by: bytes, start: bytes, stop: bytes, most: int, *rest: bytes
 ) -> tuple[int, list[bytes]]:
-    """Removes up to `most` members of a range. Returns their number, and the `rest` for the next call, which is empty at the
-    end.
-
-    `rest` has the score and the name of the first and the last member that are left, because ranks shift as members go.
+    """Removes up to `most` members of a range. Returns how many it has removed, and the `rest` to pass to the next call,
+    which is empty at the end. `rest` has the scores and names of the first and last members left, because ranks shift.
     """
     fields = fields_of(SORTED, working_copy)
     range_ = Range(by, start, stop)

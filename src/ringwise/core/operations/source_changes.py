@@ -199,7 +199,9 @@ def _put_rows(
 
 
 def _add_difference(working_copy: WorkingCopy, bytes_max: int, kind: Kind, change: Change) -> None:
-    """Adds the change of a member's number at the source to that member at the target, if a client has incremented it there."""
+    """Adds to a member of the target the amount by which the same member has changed at the source. It does so only if a
+    client has incremented the member at the target.
+    """
     name, before, after = change
     if after is None or not maps.fields_of(kind, working_copy).of(name).counted:
         return

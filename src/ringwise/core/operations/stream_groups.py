@@ -38,7 +38,9 @@ Delivered: TypeAlias = list[bytes]  # the values of entries; one that was delete
 
 
 class Counts(NamedTuple):
-    """What tells how many entries a group has read, unless entries were deleted from the middle of the stream."""
+    """A stream's head, length and first id. From these follows how many entries a consumer group has read, unless entries
+    were deleted from the middle of the stream.
+    """
 
     head: Head
     length: int
@@ -61,7 +63,9 @@ class Counts(NamedTuple):
         return max(UNKNOWN, head.added - self.length + (id_ == self.first))
 
     def read_with(self, read: int, last: Id, id_: Id) -> int:
-        """Returns how many entries a group has read with the entry `id_`, or UNKNOWN. So far it has read `read`, up to `last`."""
+        """Returns a group's count of read entries once it has also read the entry `id_`, or UNKNOWN. So far, the group has
+        read `read` entries, up to the id `last`.
+        """
         if read != UNKNOWN and last >= self.first and not self.has_gap_from(last):
             return min(read + 1, COUNT_MAX)
         return self.added_upto(id_) if self.head.added else read
@@ -224,10 +228,11 @@ class Claim(NamedTuple):
 
 
 def _claim(visit: _Visit, claim: Claim, id_: Id) -> Delivered | None:
-    """Transfers the entry `id_` to the claiming consumer, if it has been idle for long enough, or is not pending and is forced.
+    """Transfers the entry `id_` to the claiming consumer if it has been idle for long enough, or by FORCE if it is not
+    pending.
 
-    Returns the entries with that id, or [] if nothing is transferred. If the stream has none, the id is no longer pending, and
-    the result is None.
+    Returns the entries with that id, or [] if nothing is transferred. If the stream has no such entry any more, the id stops
+    being pending, and the result is None.
     """
     pending = visit.pending(id_)
     twins = [each.value for each in visit.stream.between_ids(id_, id_)]

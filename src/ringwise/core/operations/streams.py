@@ -110,8 +110,8 @@ class _Ends:
         return count if count == length else max(0, count - (self.added - self.number + count) % trim.block)
 
     def check_trim(self, count: int) -> None:
-        """Raises OverLimit if `count` entries are too many for one step. If few remain, there is no limit, since those travel
-        whole.
+        """Raises OverLimit if removing `count` entries is too much for one step. There is no limit if few entries remain,
+        because the other owners are then sent the remaining stream instead of the removals.
         """
         check_removal(self.size * (self.number - count) // (self.number or 1), count)
 
@@ -185,8 +185,10 @@ def _remove_oldest(working_copy: WorkingCopy, count: int) -> None:
 def stream_trim(
     working_copy: WorkingCopy, most: int, length: int, below: bytes, block: int, limit: int
 ) -> tuple[int, bytes]:
-    """Trims a stream as XTRIM does, but by at most `most` entries. The last four arguments are the fields of a `Trim`. Returns
-    the number of removed entries, and the `below` for a further call, or b"" if the trim is complete.
+    """Trims a stream as XTRIM does, but by at most `most` entries. The last four arguments are the fields of a `Trim`.
+
+    Returns how many entries it has removed, and the value to pass as `below` to the next call, or b"" if the trim is
+    complete.
     """
     ends = _Ends(working_copy)
     if not (count := ends.excess(Trim(length, below, block, limit))):

@@ -42,7 +42,7 @@ _viewing_decoder = msgspec.msgpack.Decoder(tuple[msgspec.Raw, msgspec.Raw, list[
 
 
 def text_of(record: bytes, wall_ms: int) -> Text | None:
-    """Does as `reading.value_of`, but returns a view of a large value where it can, instead of a copy."""
+    """Returns the string in a record, or None if the key is absent. A large string comes as a view where possible."""
     if record and record[FORM_AT] == PAGED:
         if reading.visible_version(head_of(record), wall_ms) is None:
             return None

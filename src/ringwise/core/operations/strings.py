@@ -17,8 +17,8 @@ DELETE_KEY = Write(value=DELETES_EARLIER, tombstone=True)
 
 
 def tombstone_of_absent(record: bytes, wall_ms: int) -> Write:
-    """Returns the tombstone of a DEL that finds the key absent. It repeats the key's tag and cut, so that an increment which has
-    not seen this DEL still counts (core/data/types/counter.py).
+    """Returns the tombstone that a DEL writes if it finds the key absent. The tombstone keeps the marks by which increments
+    refer to the absent key, so that a concurrent increment still counts (core/data/types/counter.py).
     """
     living = versions.living_versions(record)
     return Write(cut_tag(Fields(HASH, living, wall_ms).cut) + VisibleValue(living, wall_ms).tag, tombstone=True)
@@ -89,8 +89,8 @@ def put_unless_seen(
     """Retries a SET whose first attempt, with the dot (`actor`, `counter`), has reached only some owners.
 
     It writes nothing if the key has seen that dot, and nothing hides the value (V5). Otherwise it writes a version that
-    supersedes the first attempt (V10). Raises Busy if a collection has replaced that attempt, because it may never have been
-    visible.
+    supersedes the first attempt (V10). Raises Busy if a collection has replaced the first attempt, whose value may never have
+    been visible.
     """
     version = versions.version_at(head := head_of(working_copy.record), actor, counter)
     is_seen = versions.seen_dots(head).has(actor, counter)
@@ -122,7 +122,9 @@ def delete_if_current(working_copy: WorkingCopy, token: bytes) -> None:
 
 
 def check_stamp(working_copy: WorkingCopy, context: Context) -> None:
-    """Advances the clock to the stamp of a client's context, unless the key has as great a one. Raises StampTooFar (V7)."""
+    """Advances this node's clock to the stamp in a client's context, if that stamp is greater than all stamps of the key.
+    Raises StampTooFar if the stamp lies too far in the future (V7).
+    """
     if context.stamp > versions.max_stamp(working_copy.record):
         working_copy.clock.observe(context.stamp, working_copy.now_ms)
 

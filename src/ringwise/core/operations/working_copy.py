@@ -28,8 +28,8 @@ NX, XX, GT, LT = 1, 2, 4, 8  # conditions of SET, EXPIRE and ZADD
 
 
 class Sum(Protocol):
-    """Successive increments, or pushes and pops, that are pending in a working copy and become one write (counters.py,
-    lists.py, B5). For a collection, it also tells how many `versions` it adds and removes.
+    """Successive changes of one kind, such as increments or pushes, that are pending in a working copy and become one write
+    (B5). The sum of a collection also has `versions`, the number of versions that it adds and removes.
     """
 
     def write(self, working_copy: WorkingCopy) -> None: ...
@@ -119,8 +119,10 @@ class WorkingCopy(Struct, eq=False):
         self._record = self.dots.write(self.record, write, self.stamp or self.clock.issue())
 
     def stamp_to_overwrite(self) -> int:
-        """Returns the stamp of a write that replaces any value. If the step has not used the key before, that is the clock's:
-        the step would have done the same after a SET that it has not seen (R11).
+        """Returns the stamp for a write that replaces whatever value the key has.
+
+        That is the step's usual stamp, which may lag behind the clock. But if the step has not used the key before, it is the
+        present time, because the step would have done the same after a concurrent SET (R11).
         """
         # hot path
         if self.uses > 1:
@@ -153,14 +155,14 @@ class WorkingCopy(Struct, eq=False):
         self._record = record
 
     def contribute(self, amount: bytes, replaced: Collection[Sibling], origin: int) -> None:
-        """Writes this node's contribution to a counter (V9), the tagged total `amount`, in place of the versions `replaced`."""
+        """Writes `amount`, the encoded total that this node has added to a counter (V9), in place of the versions `replaced`."""
         self._record = self.dots.replace_one(
             self._record, CONTRIBUTION, amount, replaced, self.stamp or self.clock.issue(), origin
         )
 
     def origin(self, actor: bytes, base: Sibling | None, counted: Sequence[Sibling]) -> int:
-        """Returns the origin of the next contribution of `actor`: the stamp at which its counter began at zero (V9), or 0 if the
-        counter has a value as its `base`. `counted` has the present contributions.
+        """Returns the *origin* that the next increment of `actor` has to carry: the stamp at which the counter began at zero
+        (V9). That is 0 if the counter began from the value `base`. `counted` has the present totals of the actors.
         """
         if base is not None and not base.tombstone:
             return 0

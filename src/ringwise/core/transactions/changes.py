@@ -131,10 +131,8 @@ class UsedSet:
         return first_ms <= wall_ms
 
     def check_fields(self, now_ms: int) -> None:
-        """Raises Expired if a change would bring back a hash field that has expired between the run and `now_ms`.
-
-        A record tells only its earliest expiry. So `expiry_ms` covers all hashes but those that already had an expired field, and
-        only these are checked.
+        """Raises Expired if a change would bring back a hash field that has expired between the run and `now_ms`. Only hashes
+        that already had an expired field are checked. For all others, `expiry_ms` has the time of the next expiry.
         """
         then_ms = self._copies.wall_ms
         for group in paced_if_many(self.to_lock.values()) if self._with_expired and now_ms > then_ms else ():

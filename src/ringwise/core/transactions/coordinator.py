@@ -122,8 +122,8 @@ class Transactions:
         self.contended = ContendedGroups(shared.now)
 
     def attempt(self, bucket: Bucket, level: Level, lessons: Lessons) -> Attempt:
-        """Returns a new attempt at a level of at least `strong`, once the cluster has formed. Raises a Failure if this node is no
-        member, or if the bucket cannot be used.
+        """Returns a new attempt, whose level is at least `strong`. It first waits until the cluster has formed. Raises a
+        Failure if this node is no member, or if the bucket cannot be used.
         """
         while self._forming.holds_writes:
             wait(lambda then: self._forming.wait(then, Then(then, then), 0))
@@ -204,8 +204,8 @@ class Attempt:
         return reports
 
     def _blame(self, leaseholder: NodeId, failure: Failure) -> Failure:
-        """Returns what to raise for a leaseholder's `failure`. If another owner may do better, that is Busy, and the next
-        attempts avoid this leaseholder.
+        """Returns the exception to raise for a leaseholder's `failure`, usually the failure itself. If another owner may do
+        better, it returns Busy, and the next attempts avoid this leaseholder.
         """
         is_own_trouble = failure.code in OWNER_TROUBLE or failure.code == QuorumNotReached.code
         is_first = leaseholder != self._me and leaseholder not in self._lessons.leaseholders
@@ -220,11 +220,11 @@ class Attempt:
     # -- the commit
 
     def prepare(self, orders: Orders, written: dict[NodeId, bytes] | None, placement: Placement | None) -> Reports:
-        """Runs the first phase of the commit, and returns the reports with the replies to the last commands, those in `orders`.
-        Raises Expired if a key has expired meanwhile.
+        """Runs the first phase of the commit, and returns the participants' reports. These have the replies to any commands
+        that `orders` still carries. Raises Expired if a key has expired meanwhile.
 
-        `written` has one changed key for each leaseholder with changes. If it is None, the participants drop their changes, and
-        only check what they have read. `placement` names the transaction's large copy, if it has one.
+        `written` has one changed key for each leaseholder with changes. If it is None, the participants drop their changes,
+        and only check what they have read. `placement` names the transaction's large copy, if it has one.
         """
         # hot path
         first = {
@@ -309,9 +309,9 @@ class Attempt:
             self._finish(key for key in written if self.leaseholder_of(key) in failed)
 
     def _reach_decision(self, changed: Reports) -> bool:
-        """Has the decision to commit chosen, or raises a Failure. Returns False if too few owners may have stored a large copy.
-
-        A participant that writes the decision stores its changes at once, so its report is removed from `changed`.
+        """Gets a majority to agree on the commit, or raises a Failure. Returns True, unless too few owners may have stored
+        the transaction's large copy. A participant that writes the decision stores its changes at once, so its report is
+        removed from `changed`.
         """
         is_synced = any(each.is_synced for each in changed.values())
         decider = next((leaseholder for leaseholder, each in changed.items() if each.can_decide), None)
@@ -333,10 +333,10 @@ class Attempt:
         return not isinstance(self._ask_all({leaseholder: Order([], [], kind)})[leaseholder], Failure)
 
     def _decide(self, is_synced: bool, is_unknown: bool) -> None:
-        """Proposes the commit by an ordinary step, and raises a Failure unless it is chosen.
+        """Proposes the commit by an ordinary step, and raises a Failure unless the commit is chosen.
 
-        If the outcome is unknown, it learns the decision as any other node would, by proposing an abort (recovery.py). With
-        `is_unknown`, it does only that, because an earlier proposal already has an unknown outcome.
+        If the outcome of the proposal is unknown, this node learns the decision by proposing an abort (recovery.py).
+        `is_unknown` says that an earlier proposal has had such an outcome, so that only the abort is proposed.
         """
         run = self._transactions.routes.run
         bucket = self._bucket
@@ -360,8 +360,8 @@ class Attempt:
             raise Busy(ABORTED)
 
     def _finish(self, keys: Iterable[bytes]) -> None:
-        """Finishes the committed changes that the leaseholders of these keys have failed to store. That reaches only a majority,
-        so it raises UnknownOutcome if the level needs more owners.
+        """Stores the committed changes of these keys, after their leaseholders have failed to do so. This can reach only a
+        majority of the owners, so it raises UnknownOutcome if the level needs more.
         """
         if self.level.w != MAJORITY or self.level.write_scope == EACH:
             raise UnknownOutcome(2, 1, WHOLE_OR_NOT)

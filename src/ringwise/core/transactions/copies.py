@@ -75,10 +75,11 @@ class OwnCopies(WorkingCopies):
             bytes_max -= self._load(some)
 
     def _load(self, keys: list[bytes]) -> int:
-        """Loads the records of these keys into `rows`, and returns their size in memory.
+        """Loads the records of these keys into `rows`, and returns their size in memory. Raises OverLimit beyond
+        HELD_BYTES_MAX.
 
-        The method first calls `repair` if the transaction's coordinator has asked for that. It also does so if a record needs
-        settling (R7). Raises Conflict if a record still does afterwards, and OverLimit beyond HELD_BYTES_MAX.
+        It first calls `repair` if the coordinator has asked for that, or if only an agreed step can tell a key's state (R7).
+        Raises Conflict if that state is still unclear afterwards.
         """
         rows = [(self.bucket.slot_of(key), self.bucket.row_key(key)) for key in keys]
         loader = self._shared.loader

@@ -98,13 +98,15 @@ class Decision:
         return round_
 
     def _along(self, frame: Frame) -> list[Change]:
-        """Returns the changes for the accept: the decision, and further ones if the frame is small and has one voter."""
+        """Returns the changes to send with the accept of the decision. The decision itself comes first. The participant's own
+        changes in `frame` follow if they are small, and go to a single other owner.
+        """
         changes = [each for group in frame.groups for each in group.changes if each.row[2] != OFFERED]
         is_small = frame.size <= self._tools.shared.config.frame_bytes_max and len(frame.voters) == 1
         return changes[: KEYS_AT_ONCE if is_small else 1]
 
     def tell_others(self) -> None:
-        """Once the decision is stored, tells the owners that were asked beside a slow voter that it is settled."""
+        """Announces that the stored decision is settled, to the owners that were asked because the voter was slow."""
         if self._others:
             step = SettledStep(self._change.row_key, self._change.slot, EVERYWHERE, self._voting.frames[0].lease.ballot)
             self._tools.keys.leases.tell_settled(step, self._others)

@@ -31,7 +31,7 @@ _decode_keys = msgpack.Decoder(list[bytes]).decode
 
 
 class WatchRound(NamedTuple):
-    """Asks for the keys that a watch has noted."""
+    """A request to a member for the keys that it has noted as matching `pattern`. The first request begins the watch."""
 
     pattern: bytes
     epoch: int

@@ -129,7 +129,9 @@ class LockManager:
         self.end(message.decision)
 
     def take(self, coordinator: NodeId, request: TakeLock, tell: Callable[[LockStands], None]) -> None:
-        """Queues a lock, or renews it. `tell` hears in this turn whether the lock waits, and if so, when it is held."""
+        """Queues a lock, or renews it. `tell` is called in this turn with whether the lock has to wait. If the lock waits,
+        `tell` is called again when it is held.
+        """
         decision = request.decision
         lock = request.lock
         now_ms = self._now.now_ms

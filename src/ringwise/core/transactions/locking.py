@@ -140,8 +140,8 @@ class Locking:
         """Returns the lock to request at each node.
 
         The available member with the lowest id is asked for all groups, so that all transactions queue at one node. After a
-        conflict, the owners of the groups are asked too. After a second one, the locks also delay plain SETs. They are then all
-        exclusive, so that the delayed SETs can run between one lock and the next.
+        conflict, the owners of the groups are asked too. After a second conflict, the locks also delay plain SETs. All locks
+        are then exclusive, so that the delayed SETs can run between one lock and the next.
         """
         first = next(filter(self._may_wait_for, sorted(self._topology.members)), self._peers.me)
         locks = defaultdict[NodeId, GroupLock](lambda: GroupLock(set(), set(), wanted.is_strict))

@@ -33,7 +33,9 @@ PAUSED = "a backup is being made, nothing was done; try again"
 
 
 class Conflict(Busy):
-    """A group was in use, or its copies differed. The next attempt takes a lock (R20)."""
+    """The failure of an attempt because another step was using a group, or the owners had different records. The next attempt
+    takes a lock (R20).
+    """
 
     text = "a key has changed while the transaction ran on other groups, nothing was done; try again"
 
@@ -83,7 +85,7 @@ class Report(Struct, array_like=True):
 
 
 class Refusal(Struct, array_like=True):
-    """A failure on its way to the coordinator."""
+    """A participant's failure, in the form in which it is sent to the coordinator."""
 
     kind: str  # This is the name of its class.
     text: str

@@ -177,8 +177,9 @@ class Participant:
         return ParticipantVoting(self._tools, self._attempt, self.terms, level, self.copies.inquiries)
 
     def _level(self) -> Level:
-        """Returns the level at which this participant commits. It is synced if a key is linearizable. If a key becomes so, it
-        needs a quorum in each data centre, because the key may have writes that only one of them knows (V10).
+        """Returns the consistency level at which this participant commits. If a key is linearizable, the level waits for the
+        disk. If the transaction makes a key linearizable, the level also needs a quorum in each data centre, because the key
+        may have writes that only one data centre knows (V10).
         """
         level = level_named(self.terms.level)
         topology = self._shared.topology
@@ -253,7 +254,7 @@ class Participant:
         return True
 
     def _promise_place(self, placement: Placement, level: Level) -> None:
-        """Gets a promise for the group that receives a large copy (V11), before all intents.
+        """Gets a Paxos promise for the group that receives a large copy (V11), before any intent is written.
 
         A node that finds an abandoned intent asks this group whether the copy was stored. The ballot of that question is then
         greater than the promised one, so the copy cannot be stored after a "no".
@@ -319,7 +320,7 @@ class Participant:
             store_changes(self._shared, self._writer, changes[at : at + KEYS_AT_ONCE])
 
     def frames(self) -> list[Frame]:
-        """Returns the frames whose leases the caller has to renew."""
+        """Returns the groups that this participant holds, in one `Frame` for each ballot. The caller renews their leases."""
         return [frame for voting in (self._voting, self._placing) if voting for frame in voting.frames]
 
     def end(self, is_settled: bool, has_committed: bool = False) -> None:

@@ -62,7 +62,9 @@ class Participants:
 
     @property
     def is_quiescent(self) -> bool:
-        """Whether tombstones may be collected. An old participant could write back a record from before a deletion (V8)."""
+        """Whether tombstones may be collected. They may not while this node holds an old participant, because that could
+        write back a record from before a deletion (V8).
+        """
         oldest = next(iter(self.leases.values()), None)
         return oldest is None or self._now.now_ms - oldest.participant.since_ms < self._config.kept_dead_ms * OLD_SHARE
 

@@ -43,7 +43,7 @@ class TransactionLease:
         raise AssertionError("it takes only free groups")
 
     def lapse(self) -> None:
-        """Does nothing, because the promises stay, and they alone decide whether the transaction can commit."""
+        """Ignores the loss of the lease. The Paxos promises stay, and they alone decide whether the transaction can commit."""
 
 
 class Voter:

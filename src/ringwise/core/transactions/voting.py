@@ -130,8 +130,8 @@ class ParticipantVoting:
             self._agree(frames, with_intents=False)
 
     def accept_promised(self) -> None:
-        """Has a majority accept the change of `promise`. This node accepts first, so that its log has the new dots before another
-        node gets them. Otherwise it could issue the same dots again after a crash (V2).
+        """Has a majority accept the large copy for which `promise` was called. This node accepts first, so that its log has
+        the new dots before another node gets them. Otherwise it could issue the same dots again after a crash (V2).
         """
         self._compare_here(self.frames[0], {}, accepts=True)
         self._agree(self.frames, with_intents=True)
@@ -232,10 +232,10 @@ class ParticipantVoting:
             del acceptor.checks[self]
 
     def _compare_here(self, frame: Frame, last: dict[bytes, bytes], accepts: bool) -> None:
-        """Compares a frame's groups with this node's records once more, and with `accepts`, then accepts their intents.
+        """Compares a frame's groups with this node's records once more. With `accepts`, it then accepts their intents.
 
-        Raises Conflict if a group differs, or if one that was only read has settled a later ballot than it has in `last`. A voter
-        may have compared its records just before it got the write of that ballot.
+        Raises Conflict if a group differs. It also does if a group that was only read has settled a later ballot than the one
+        in `last`, because a voter may have compared its records just before it got the write of that ballot.
         """
         # hot path
         acceptor = self._acceptor
@@ -279,12 +279,12 @@ class ParticipantVoting:
         return ended
 
     def _patience_with_queue_ms(self, patience_ms: float) -> float:
-        """Adds some time for each lease of this owner to `patience_ms`, because a voter may have to serve those steps first."""
+        """Returns `patience_ms` plus some time for each lease granted here, because a voter may serve those steps first."""
         return patience_ms + MS_A_KEY * len(self._acceptor.granter.names)
 
     def _patience_ms(self) -> float:
-        """Returns how long to wait for a silent voter, which grows with each earlier failure of one. A voter's disk may be as
-        slow as this node's. Linearizable votes get a whole request timeout, because only they are synced in every mode.
+        """Returns how long to wait for a silent voter. The time grows with each earlier failure of a voter, and allows for a
+        disk as slow as this node's. Linearizable votes always wait for the disk, so they get a whole request timeout.
         """
         shared = self._shared
         if self.level.synced:

@@ -58,7 +58,7 @@ _NO_CHECKSUM = frozenset({None, IS_LINEARIZABLE, IN_GROUP})  # An owner reports 
 
 
 class Means(Struct):
-    """The protocols of a node that its attempts use. `then` gets the ending of each attempt."""
+    """The parts of a node that all its attempts use. `then` is called with the `Ending` of each attempt."""
 
     shared: SharedState
     keys: LeasedKeys
@@ -146,7 +146,9 @@ class Attempt(Struct, LeasedKey, eq=False):
             means.keys.ask_owners(self)
 
     def _finding(self, own: bytes | None) -> Finding:
-        """Returns what grants that are no read show about the key. `own` is the checksum that this node's grant would have."""
+        """Returns what the checksums in the grants show about the key, for the case that they do not count as a read. `own`
+        is the checksum that this node's grant would have.
+        """
         lease = self._lease
         told = {own, *lease.told}
         if IN_GROUP in told:
@@ -164,8 +166,10 @@ class Attempt(Struct, LeasedKey, eq=False):
         self._means.proposers.start(self._queue, is_read, self._end)
 
     def _linearize(self) -> None:
-        """Raises the steps to the linearizable level, and ends the attempt so that they get a new lease. A script keeps its
-        level. If one comes first, a proposer takes over instead, and finds out whether the script needs that level.
+        """Raises the steps on this key to the linearizable level, and ends the attempt so that they get a new lease.
+
+        Scripts keep their level. If the first step is a script, a proposer takes over instead, and finds out which level it
+        needs.
         """
         queue = self._queue
         for each in (*queue.running, *queue.waiting):
@@ -261,8 +265,10 @@ class Attempt(Struct, LeasedKey, eq=False):
             self._confirm(record, after)
 
     def _confirm(self, record: bytes, after: bytes) -> None:
-        """Writes back the `record` on which the replies depend, if fewer than W owners may have it (R2). Otherwise it ends the
-        attempt, unless a write is under way. The steps' own write makes this needless, unless it has only some members.
+        """Makes sure that W owners have the `record` on which the steps' replies depend, by writing it back if need be (R2).
+
+        The steps' own write of `after` does that too, unless it carries only some members of a collection. If no write at all
+        is under way, the attempt ends here.
         """
         keys = self._means.keys
         if record and keys.is_on_too_few(self) and ((names := self.names()) is not None or after is record):

@@ -171,8 +171,11 @@ class AwaitedKeys:
     def _for_entries(
         self, row_key: bytes, record: bytes, lines: list[tuple[NodeId, Line]]
     ) -> list[tuple[NodeId, Line]]:
-        """Returns the lines to wake for a stream: all those of XREAD that have new entries, and the earliest line of each
-        consumer group that has some. If the stream is gone, as after an expiry, the lines get the ticket STIRRED.
+        """Returns the lines to wake for the stream in `record`, each with its node. These are all lines of XREAD that have
+        new entries, and the earliest line of each consumer group that has some.
+
+        If the stream is gone, as after an expiry, the lines get the ticket STIRRED, which wakes the commands that have not
+        run yet.
         """
         state = state_of(record)
         wall_ms = self._now.wall_ms
@@ -191,11 +194,11 @@ class AwaitedKeys:
     def _for_members(
         self, row_key: bytes, record: bytes, lines: list[tuple[NodeId, Line]]
     ) -> list[tuple[NodeId, Line]]:
-        """Returns those of the `lines` that have to be woken for the collection in `record`, each with its node.
+        """Returns the lines to wake for the collection in `record`, each with its node.
 
-        Of the lines that wait for the collection's type, only the one with the earliest ticket is woken. The lines that wait
-        for another type are returned with the ticket STIRRED. If the key is absent, no line is woken. But if its record needs
-        settling, all lines then get STIRRED.
+        Of the lines that wait for the collection's type, only the line with the earliest ticket is woken. Lines that wait for
+        another type get the ticket STIRRED, which wakes the commands that have not run yet. If the key is absent, no line is
+        woken, unless only an agreed step can tell the key's state (R7): then all lines get STIRRED.
         """
         if not lines:
             return []

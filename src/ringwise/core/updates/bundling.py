@@ -50,8 +50,9 @@ class Bundling:
         self._unsent: dict[bytes, _Sent] = {}  # by row key
 
     def note_queued(self, queue: KeyQueue, other_queues: int) -> None:
-        """Marks a key as contended if enough steps, one of them deciding, have waited together for another node's lease. Each of
-        the `other_queues` of this node raises the threshold by one, because different keys already share their messages.
+        """Marks a key as contended if enough steps have waited together for another node's lease, and a deciding step is
+        among them. The threshold rises by `other_queues`, the number of this node's other keys in use, because keys already
+        share messages.
         """
         if len(queue.waiting) < CONTENDED_STEPS_MIN + other_queues or not queue.may_decide or queue.bucket.grouped:
             return
@@ -119,7 +120,9 @@ class _Sent(Sink):
     steps: list[Waiting]
 
     def is_abandoned(self, index: int) -> bool:
-        """Returns whether any of its commands is abandoned. The owner then refuses the bundle, and this node takes it back."""
+        """Returns whether the client of any command in the bundle has given up. The owner then refuses the whole bundle, and
+        this node runs the other commands itself.
+        """
         return any(each.sink.is_abandoned(each.index) for each in self.steps)
 
     def replied(self, index: int, reply: bytes) -> None:

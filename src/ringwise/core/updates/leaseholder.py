@@ -52,7 +52,9 @@ PASS_LOCKS = frozenset({DECIDE, HAS_PLACED, MARK, READ_LATEST})
 
 
 class Leaseholder:
-    """This node's queues, one for each key or group in use. A step that has to leave its queue goes back to `run`."""
+    """Keeps and serves this node's queues of steps, one for each key or group in use. A step that cannot stay in its queue is
+    passed to the callback `run`, which routes it anew.
+    """
 
     def __init__(
         self,
@@ -143,7 +145,9 @@ class Leaseholder:
             self._run(each.key, each.step, each.asked, each.sink, each.index, queue.bucket)
 
     def _ask_owners(self, queue: KeyQueue) -> None:
-        """Asks for the lease that the first step needs, unless that step only reads a group, or a KEYS or SCAN keeps it back."""
+        """Asks the owners for the lease that the queue's first step needs. A step that only reads a group first tries without
+        a lease. The request is put off while a script's KEYS or SCAN holds back the bucket's steps.
+        """
         # hot path
         first = queue.waiting[0]
         if queue.is_wide and queue.needs == NOTHING and first.step.only_reads:
@@ -155,7 +159,9 @@ class Leaseholder:
             self._leases.acquire(queue.lease, first.level, False, self._prepare_for(queue, first))
 
     def _prepare_for(self, queue: KeyQueue, first: Waiting) -> Prepare | None:
-        """Returns the prepare to send with the request for the lease, or None unless `first` is an agreed step on one key."""
+        """Returns a Paxos prepare to send along with the request for the lease, if the step `first` uses one key and needs
+        Paxos. Otherwise returns None.
+        """
         # hot path
         step = first.step
         bucket = queue.bucket
@@ -200,7 +206,7 @@ class Leaseholder:
     # -- attempts
 
     def _begin_attempt(self, lease: Lease, is_granted: bool = True) -> None:
-        """Begins an attempt with the first steps of the lease's queue, or asks again if the lease was not granted."""
+        """Begins an attempt with the first steps of the lease's queue, or asks for the lease again if it was not granted."""
         # hot path
         queue = self.by_name[lease.row_key]
         if lease.was_queued:
@@ -215,7 +221,9 @@ class Leaseholder:
         Attempt(self._means, queue, lease, queue.key, queue.slot, queue.row_key, queue.bucket, lease.level).begin()
 
     def _refuses_without_majority(self, queue: KeyQueue) -> bool:
-        """Refuses the waiting steps that need the majority which their lease lacks (R23). Returns whether there were any."""
+        """Refuses the waiting steps that need a majority, after no majority could be asked for the lease (R23). Returns
+        whether it has refused any.
+        """
         level = queue.lease.level
         if queue.bucket.agreed(level) is level:
             return False

@@ -31,7 +31,9 @@ class QueueTimers:
         keys: LeasedKeys,
         refuse: Callable[[KeyQueue, Waiting], None],
     ) -> None:
-        """`refuse` takes a step that has left its queue because it is abandoned."""
+        """Starts to watch `queues`. `refuse` is called for each step that is taken from its queue because its client has
+        given up.
+        """
         self._store = shared.store
         self._now = shared.now
         self._timers = shared.timers
@@ -65,8 +67,9 @@ class QueueTimers:
         return min(due_ms, now_ms + self._progress_ms, self._timers.first(usual_deadline_ms), *deadlines_ms)
 
     def _wait_for_progress(self, queue: KeyQueue, waited_ms: float) -> None:
-        """Extends the deadlines of a queue's steps once if another node holds the lease. They get further time, up to
-        QUEUED_TIMEOUTS, while the key keeps changing, since the lease is then being passed on.
+        """Gives a queue's steps more time if they wait behind another node's lease. Each step gets one extension, and further
+        ones, up to QUEUED_TIMEOUTS request timeouts, while the key keeps changing, which shows that the lease is being passed
+        on.
         """
         now_ms = self._now.now_ms
         timeout_ms = self._config.request_timeout_ms

@@ -20,7 +20,7 @@ class Route(Enum):
 
 
 class Need(IntEnum):
-    """What the steps need. The first of these that is true counts."""
+    """What the steps of an attempt need, such as Paxos or other keys. If several values apply, the first counts."""
 
     GROUP = 0  # They use other keys of the group, or run at a linearizable level.
     AGREEMENT = 1  # One of them decides, at a level that has a majority.
@@ -29,7 +29,7 @@ class Need(IntEnum):
 
 
 class Finding(IntEnum):
-    """What the grants have shown. The first of these that is true counts."""
+    """What the owners' grants have shown about the key. If several values apply, the first counts."""
 
     PROMISED = 0  # A grant has brought a promise for this node's record, and the steps use only that key.
     EQUAL = 1  # All have told the checksum of this node's ordinary record, after the steps arrived. That is a read.

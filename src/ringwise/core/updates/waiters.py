@@ -218,8 +218,10 @@ class Waiters:
         self._wake(message.lines)
 
     def _wake(self, woken: list[Line]) -> None:
-        """Wakes the command whose ticket each line names, if it is still the first, so that duplicates have no effect. A line of
-        XREADs is woken as a whole. The ticket STIRRED wakes the commands that have not tried to run yet.
+        """Wakes commands in the lines that an owner has named in `woken`.
+
+        A line's first command is woken only if it still has the named ticket, so duplicates have no effect. A line of XREADs
+        is woken as a whole. The ticket STIRRED wakes the commands that have not tried to run yet.
         """
         for slot, row_key, role, ticket, _ in woken:
             if (line := self._lines.get((slot, row_key, role))) is None:
