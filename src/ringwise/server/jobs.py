@@ -33,16 +33,20 @@ class LastBackups:
 
 
 class Undo(Protocol):
-    """Carries out the node's share of an undo (runtime/undo_orders.py)."""
+    """Carries out this node's share of undoing a FLUSHDB or FLUSHALL, a *flush* (runtime/undo_orders.py). An *order* asks the
+    node to write back the keys of some slots, from the snapshots that were kept at the flush.
+    """
 
     def begin(self, order: Order) -> str:
         """Begins an order, and returns its id. The order ends early if nobody asks for its progress. Raises Busy."""
 
     def progress(self, flush: int, order_id: str) -> Progress:
-        """Keeps a flush for longer, and returns the progress of an order, whose id may be "". An unknown id raises Refused."""
+        """Returns the progress of an order, and keeps the snapshot of its flush for longer. A node without an order is asked
+        with the id "". Raises Refused for an unknown id.
+        """
 
     def end(self, flush: int, *, is_finished: bool) -> None:
-        """Stops the order on a flush, and closes its snapshot. If the undo `is_finished`, the flush may be erased again."""
+        """Stops the order for a flush, and closes its snapshot. If the undo `is_finished`, the snapshot may be erased."""
 
 
 class Jobs(Protocol):
@@ -63,13 +67,15 @@ class Jobs(Protocol):
         """
 
     def pause_steps(self, backup: str, done: Callable[[], None]) -> None:
-        """Lets no step on a group begin to write, and calls `done` when none is writing. Raises Refused if the hold has ended."""
+        """Keeps steps on groups from beginning to write, and calls `done` when none is writing. Raises Refused if this
+        backup's `hold` has ended.
+        """
 
     def resume_steps(self, backup: str) -> None:
         """Lets the steps that `pause_steps` has stopped for this backup go on. Raises Refused if they have already resumed."""
 
     def await_cut(self, done: Callable[[], None]) -> None:
-        """Calls `done` when the snapshot that was just begun takes no more writes. If steps are not paused, it need not wait."""
+        """Calls `done` when the snapshot that was just begun takes no more writes, or at once if steps are not paused."""
 
     def back_up(self, backup: str, directory: str) -> Job:
         """Saves and verifies a snapshot, which counts as a backup only after `end_backup`. Raises Refused if the hold has ended.
@@ -77,7 +83,7 @@ class Jobs(Protocol):
         """
 
     def stage(self, backup: str) -> Job:
-        """Takes and verifies a snapshot, and keeps it for a while for `read`. The job's result lists the snapshot's files."""
+        """Starts a job that takes and verifies a snapshot, and keeps it for a while for `read`. Its result lists the files."""
 
     def read(self, backup: str, name: str, offset: int, done: Callable[[bytes | Failure], None]) -> None:
         """Passes a piece of a staged file to `done`, or raises Refused. An empty name only keeps the snapshot for longer."""
@@ -98,13 +104,13 @@ class Jobs(Protocol):
         """Returns as JSON the notes on the flushes that this node keeps for an undo, without their topology documents (S13)."""
 
     def topology_before(self, epoch: int) -> bytes:
-        """Returns the encoded document from before a kept flush. Raises Refused if no such flush has this epoch."""
+        """Returns the encoded topology from before the FLUSHDB of this epoch. Raises Refused if the node has not kept it."""
 
     def stage_flush(self, backup: str, flush: int) -> Job:
-        """Stages the snapshot with the rows that a flush has removed, for `read`. The job's result lists the snapshot's files."""
+        """Starts a job that offers the snapshot from before a FLUSHDB to `read`. The job's result lists the snapshot's files."""
 
     def open_flush(self, flush: int) -> Job:
-        """Verifies the snapshot with the rows of a flush, and opens it for an undo. It stays while that undo is unfinished."""
+        """Starts a job that verifies the snapshot from before a FLUSHDB, and opens it for an undo until that is finished."""
 
     def erase_flushes(self) -> Job:
         """Starts a job that erases all data that the node has kept to undo a FLUSHDB or FLUSHALL."""

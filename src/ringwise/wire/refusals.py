@@ -58,7 +58,9 @@ def reason_in(reply: bytes) -> str | None:
 
 @lru_cache(maxsize=256)
 def _reason_in(start: bytes) -> str | None:
-    """The cache pays, because a search takes longer than a command, and a node in trouble gives the same error many times."""
+    """Returns the key in REASONS whose words the start of an error reply contains, or None. Results are cached, because a
+    search takes longer than a command, and a node in trouble gives the same error many times.
+    """
     found = _ANY.search(start)
     return found.lastgroup if found else None
 

@@ -72,7 +72,9 @@ class Oversized(Request):
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Limits of a request. One with too many bytes is skipped. The limits of Redis end the connection, as there."""
+    """The size limits of a request. A request with too many bytes is skipped. Too many elements, or too long an inline
+    command, end the connection, as in Redis.
+    """
 
     bulk_bytes_max: int = 16 * 1024 * 1024 + SLACK_BYTES
     elements_max: int = 1024 * 1024  # as Redis
@@ -84,7 +86,7 @@ DEFAULT_LIMITS = Limits()
 
 
 def limits_for(value_bytes_max: int) -> Limits:
-    """Returns limits that let such a value pass. They are never below the defaults, so they hold after an upgrade, too."""
+    """Returns request limits that let a value of `value_bytes_max` bytes pass, and that are never below the defaults."""
     bulk_bytes_max = max(DEFAULT_LIMITS.bulk_bytes_max, value_bytes_max + SLACK_BYTES)
     return Limits(bulk_bytes_max, request_bytes_max=max(DEFAULT_LIMITS.request_bytes_max, bulk_bytes_max))
 
@@ -159,7 +161,9 @@ class RequestParser:
         return requests
 
     def _parse_fast(self, data: bytes) -> list[Request]:
-        """Parses bytes that begin with a request by hiredis. What it cannot parse safely and exactly goes to the pure parser."""
+        """Parses `data` with hiredis, and returns the complete requests. `data` has to begin at the start of a request.
+        Whatever hiredis cannot parse safely and exactly goes to the pure parser.
+        """
         if (
             data.find(b"\r", 1, 8) < 0  # an inline command, or more than six digits in the first header
             or (data.find(b"*", 1) >= 0 and _HUGE_ARRAY(data, 1))
@@ -194,7 +198,7 @@ class RequestParser:
 
 
 def _parse_head(head: bytes) -> tuple[bytes, int]:
-    """Returns the command's name and the key's length from lines such as `*2 $3 GET $16`, or the length -1 for other bytes."""
+    """Parses the lines before a key, such as `*2 $3 GET $16`, into the command's name and the key's length, -1 if invalid."""
     if len(head) > _HEAD_BYTES_MAX or len(lines := head.split(b"\r\n")) != 4:
         return b"", -1
     count, name_header, name, key_header = lines
@@ -312,7 +316,7 @@ class PureParser:
         return requests
 
     def _add_to_long(self, data: bytes) -> bytes:
-        """Adds to a long argument, which grows so that it is never copied at once, and returns the bytes behind its end."""
+        """Appends received bytes to the long argument that is being read, and returns the bytes that follow that argument."""
         if self._long is None:
             self._long = BytesIO()
             self._long.write(self.take_rest())

@@ -99,7 +99,7 @@ class _Selector:
         )
 
     def _last_rule(self, names: set[str], categories: frozenset[str]) -> bool:
-        """Returns whether the last rule that applies to these names or categories allows the command."""
+        """Returns whether a command with these names and categories is allowed. The last rule that names one of them decides."""
         subjects = {"@all", *names, *(name.partition("|")[0] for name in names), *(f"@{each}" for each in categories)}
         return next(rule for rule in reversed(self._commands) if rule[1:] in subjects).startswith("+")
 

@@ -43,7 +43,7 @@ def screen(client: Client, table: Table, line: Request) -> None:
 
 
 def passes(client: Client, command: Row, line: Request) -> bool:
-    """Returns whether an update of the selected bucket may skip `screen`."""
+    """Returns whether an update may skip `screen`: its user may run it, the bucket has room, and no key needs tracking."""
     # hot path
     tracker = client.tracker
     bucket = client.node.bucket
@@ -83,7 +83,7 @@ def discarded(failure: Failure) -> Failure:
 
 
 def check(client: Client, table: Table, line: Request, node: Node, context: str) -> None:
-    """Raises NotAllowed, OverQuota or DisksFull unless the line may run in the bucket of `node`. ACL LOG gets a denial."""
+    """Raises NotAllowed, OverQuota or DisksFull unless the line may run in the bucket of `node`. Adds a denial to ACL LOG."""
     # hot path
     command, line = table.innermost(line)
     if command is None or not command.accepts(len(line)):  # the line fails later, with its own error
@@ -112,7 +112,7 @@ def check_room(command: Row, line: Request, node: Node) -> None:
 
 
 def require(rights: Rights, table: Table, line: Request, node: Node) -> None:
-    """Does as `check` for an HTTP request, given the Redis command line that does the same."""
+    """Raises a Failure if rights or quota forbid an HTTP request. `line` is the Redis command that does the same."""
     command, line = table.innermost(line)
     assert command is not None, "the line is one of this program"
     if (denial := rights.denial(command, line, node.bucket.label)) is not None:

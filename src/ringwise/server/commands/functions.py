@@ -72,7 +72,9 @@ def delete(call: Call, _name: bytes, library: bytes) -> Value:
 
 
 def _asks_every_primary(call: Call) -> bool:
-    """Returns whether the client may be in cluster mode. All primaries but the first then find its change already made."""
+    """Returns whether the client may be in cluster mode, and so sends a change of a library to every primary. All primaries
+    but the first then find the change already made, which must not be an error.
+    """
     client = call.client
     node = call.node
     if client.profile.on_cluster_port:

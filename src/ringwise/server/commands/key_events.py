@@ -39,12 +39,14 @@ def _set(line: Request) -> Changes:
 
 
 def _zadd(line: Request) -> Changes:
-    """INCR takes only one score and one member, so a long line cannot have it."""
+    """Returns the change that a ZADD line makes: "zincr" with INCR, which only a short line can have, and else "zadd"."""
     return [(line[1], "zincr" if len(line) < 12 and _has(b"INCR", line[2:-2]) else "zadd")]
 
 
 def _by_time(width: int, with_time: str, without: str) -> Declaration:
-    """Declares HGETEX or HSETEX, with `width` words for each field. The kind depends on whether the line sets an expiry."""
+    """Returns a function that finds the kind of change of an HGETEX or HSETEX line: `with_time` if the line sets an expiry,
+    and otherwise `without`. `width` is the number of words for each field.
+    """
 
     def changes(line: Request) -> Changes:
         at = fields_at(line)
@@ -148,7 +150,7 @@ def _changes_of(line: Request) -> Changes:
 
 
 def announce(announcement: Announcement, view: View, run: Callable[[], bytes]) -> bytes:
-    """Runs the view's command by calling `run`, and announces the events that its keys show before and after."""
+    """Runs a command by calling `run`, returns its reply, and announces key events by comparing its keys before and after."""
     line = view.arguments
     wall_ms = view.wall_ms
     changes = [(key, KINDS[kind]) for key, kind in _changes_of(line) if can_be(view, key)]
@@ -173,12 +175,14 @@ def announce(announcement: Announcement, view: View, run: Callable[[], bytes]) -
 
 
 def kinds_of_changes(line: Request) -> dict[bytes, str]:
-    """Returns the first kind of change that a command line makes to each of its keys."""
+    """Returns the kind of change that a command line makes to each of its keys. Of several for one key, the first counts."""
     return dict(reversed([*_changes_of(line)]))
 
 
 def announce_operation[T](announcement: Announcement, view: View, key: bytes, name: str, run: Callable[[], T]) -> T:
-    """Does as `announce` for one operation of a command on several groups (R17). `name` is the kind of change."""
+    """Calls `run`, which changes one key for a command on several groups (R17), and returns its result. It announces the key
+    events of that change, whose kind is `name`.
+    """
     kind = KINDS[name]
     record = view.peek(key)
     if (before := kind.look(record, view.wall_ms)) is None:

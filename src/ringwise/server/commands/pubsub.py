@@ -33,7 +33,7 @@ def subscribe(call: Call, kind: bytes = CHANNEL) -> None:
 
 
 def unsubscribe(call: Call, kind: bytes = CHANNEL) -> None:
-    """Without names, this ends all subscriptions of the kind."""
+    """Ends the client's subscriptions to the named channels or patterns, or without names all subscriptions of this kind."""
     client = call.client
     command = call.arguments[0].lower()
     replies = []
@@ -54,7 +54,7 @@ def _confirm(call: Call, replies: list[bytes]) -> None:
 
 
 def publish(call: Call) -> None:
-    """While delivery is congested, the reply and the later commands of the connection wait."""
+    """Publishes a message, and answers with the number of receivers. While delivery is congested, the connection waits."""
     channel, message, sharded = checked(call.node.config, call.arguments)
     _check_member(call)
     broker = call.node.pubsub
@@ -75,7 +75,9 @@ def checked(config: NodeConfig, arguments: Request) -> tuple[bytes, bytes, bool]
 
 
 def _checked_name(config: NodeConfig, name: bytes, kind: bytes) -> bytes:
-    """A channel may be longer than a pattern, so that a channel of key events has room for any key behind its prefix."""
+    """Returns the name of a channel or a pattern, or raises OverLimit if it is too long. A channel may be longer than a
+    pattern, because the channel of a key event contains a whole key.
+    """
     noun, limit = (
         ("pattern", PATTERN_BYTES_MAX) if kind == PATTERN else ("channel", PATTERN_BYTES_MAX + config.key_bytes_max)
     )

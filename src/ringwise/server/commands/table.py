@@ -266,7 +266,7 @@ def _inner_keys(arguments: list[bytes]) -> list[bytes]:
 
 
 def _counted_keys(at: int, arguments: list[bytes], stores: bool = False) -> list[bytes]:
-    """Returns the keys behind their number at index `at`. With `stores`, the destination at index 1 comes first."""
+    """Returns the keys of a line that has their count at index `at`. With `stores`, the destination at index 1 comes first."""
     count = int(arguments[at]) if len(arguments) > at and arguments[at].isdigit() and len(arguments[at]) < 20 else 0
     keys = arguments[at + 1 : at + 1 + count] if at + count < len(arguments) else []  # else the command is refused
     return arguments[1 : 1 + stores] + keys

@@ -173,7 +173,7 @@ class AdmissionControl:
         return False
 
     def leave_uncounted(self, applicant: Applicant) -> None:
-        """Does as `leave`, but is quicker, and valid only while `is_counting` is False."""
+        """Takes back the applicant's permit, if any. This quick form of `leave` is valid only while `is_counting` is False."""
         # hot path
         try:  # noqa: SIM105 - faster than `pop` or `suppress`
             del self.holders[applicant]
@@ -231,7 +231,7 @@ class AdmissionControl:
         return self._now.now_ms + WAITING_MS
 
     def _has_room(self, kind: str, key: bytes | None = None) -> bool:
-        """Returns whether such a request may get a permit now. None stands for a key that no holder uses."""
+        """Returns whether a request of this kind on this key may get a permit now. None stands for a key that no holder uses."""
         of_kind = self._of_kind.get(kind, 0)
         on_key = 0 if key is None else self._on_key.get(key, 0)
         return of_kind < KIND_PERMITS_MIN or len(self.holders) + of_kind + on_key < self.permits
@@ -261,7 +261,9 @@ class AdmissionControl:
                 applicant.admit()
 
     def _next_of(self, kind: str) -> Applicant | None:
-        """Returns the next applicant for which there is room. Keys take turns. While clients give up, new requests go first."""
+        """Returns the next waiting applicant of this kind that may get a permit, or None. The keys take turns. The oldest
+        request of a key goes first, but mostly the newest while clients are giving up.
+        """
         if kind not in self._queues or not self._has_room(kind):
             return None
         keys = self._queues[kind]
@@ -288,7 +290,9 @@ class AdmissionControl:
         return self._now.now_ms - self.waiting[applicant].since_ms >= timeouts * self._timeout_ms
 
     def _prefer_newest_after(self, abandoned: Applicant) -> None:
-        """Lets the newest requests go first if this one has waited long, because other old clients are likely to leave, too."""
+        """Lets the newest requests go first for a while, if the `abandoned` applicant had waited long before its client left.
+        The clients of the other old requests are then likely to leave, too.
+        """
         if self._has_waited(abandoned, NEWEST_FIRST_TIMEOUTS):
             self._newest_first_until_ms = self._now.now_ms + self._timeout_ms
 
@@ -359,7 +363,7 @@ class AdmissionControl:
         self._timely_ends = self._late_ends = 0
 
     def _permits_beside_busiest_key(self) -> int:
-        """Returns the fewest permits that leave room for two requests beside the holders on one key, who may stay for seconds."""
+        """Returns a lower bound for the permits, which leaves room for two requests beside the holders on the busiest key."""
         return min(self.permits, 2 * max(self._on_key.values(), default=0) + 3)
 
 

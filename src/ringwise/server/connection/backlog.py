@@ -11,7 +11,7 @@ from ringwise.wire.resp import Request
 
 
 class Backlog(deque[Request]):
-    """The waiting commands in their order. `go_on` runs them, and is called only in a later turn, after `resume_later`."""
+    """The queue of waiting commands. `resume_later` has the callback `go_on` run them in a later turn."""
 
     __slots__ = ("_go_on", "_transport", "_will_resume", "is_resumed", "read_ahead_bytes", "refused")
 

@@ -83,18 +83,22 @@ class ClusterMap:
         return neighbours[: neighbours.index(member)]
 
     def listers_before(self, member: NodeId) -> list[NodeId]:
-        """Returns the live primaries among the `elders` of a member. If there is none, that member is the lister."""
+        """Returns the live primaries in the data centre of `member` that are older than it. Without any, it is the lister."""
         return [each for each in self.elders(member) if each in self._live]
 
     def primary(self, slot: int) -> NodeId:
         return self._ordered[self._local[slot]][0]
 
     def listing_port(self, member: NodeId) -> int:
-        """Returns the port by which the map names a member at least once. A stand-in for the lister has its ordinary port."""
+        """Returns the port under which the map has to name a member at least once, so that some address lists all keys. That
+        is the cluster port, or the ordinary port for a member that lists the keys in place of an older member.
+        """
         return self.members[member].port if member == self._stand_in else cluster_port(self.members[member])
 
     def port(self, member: NodeId) -> int:
-        """Returns the port for a member's slots. A sole primary gets its cluster port, since no other could tell of a change."""
+        """Returns the port that the map gives for a member's slots, which is normally its `listing_port`. A sole primary
+        always gets its cluster port, because no other node could tell clients of a change.
+        """
         return self.listing_port(member) if len(self.primaries) > 1 else cluster_port(self.members[member])
 
     def ranges(self) -> list[Range]:

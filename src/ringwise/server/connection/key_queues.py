@@ -62,7 +62,7 @@ class KeyQueues(dict[bytes, deque[QueuedWrite]]):
             self.setdefault(key, deque()).append(write)
 
     def go_on(self, client: Client, table: CommandTable) -> None:
-        """Starts each write that is due, is first in all its queues, and follows no unfinished SET or update."""
+        """Starts each queued write whose wave has come, which heads all its queues, and follows no unfinished SET or update."""
         for queue in [*self.values()]:
             while queue and self._may_start(queue[0], client.order):
                 self._start(client, table, queue)
@@ -78,7 +78,7 @@ class KeyQueues(dict[bytes, deque[QueuedWrite]]):
         return is_next and order.updating.isdisjoint(keys) and not (order.setting and order.is_setting(keys))
 
     def _start(self, client: Client, table: CommandTable, queue: deque[QueuedWrite]) -> None:
-        """Starts the first write of a queue, with the due ones that can share its step, unless the client has left (R22)."""
+        """Starts the first write of a queue, in one step with the next writes if possible. Refuses it if its client has left."""
         first = queue[0]
         if client.permit.patience.has_left:
             self._remove(first)

@@ -46,8 +46,8 @@ class Order:
         self.updating: set[bytes] = set()  # keys of unfinished steps and plans
 
     def admits(self, command: Row, line: Request, batch: Batch, is_first: bool) -> bool:
-        """Returns whether a command that has passed `follows_update` may begin now, and notes the keys of a read. `is_first` says
-        that all earlier commands are answered.
+        """Returns whether a command may begin now. If it is a read, this also notes that `batch` is reading its keys. The
+        caller has already checked `follows_update`. `is_first` says that all earlier commands are answered.
         """
         if command.barrier and not is_first:
             return False
@@ -58,7 +58,9 @@ class Order:
         return not (self.reading and self.follows_read(command, line))
 
     def follows_read(self, command: Row, line: Request) -> bool:
-        """Returns whether a key of the command has an unsent read before it. A MULTI or a script may use any key."""
+        """Returns whether an earlier read of one of the command's keys has an unsent reply. A MULTI or a script may use any
+        key, so every such read counts for them.
+        """
         keys = self.reading if command.is_script or command.name == "multi" else command.keys_of(line)
         return any(batch.replies for batch in map(self.reading.get, keys) if batch is not None)
 

@@ -8,7 +8,9 @@ from ringwise.server.node_interface import Node
 
 
 class Paths:
-    """The key limits within which a plain GET or SET bypasses the command table. A limit of 0 closes that path."""
+    """Says whether a connection's commands are screened, and up to which key length a plain GET or SET takes the fast path
+    around the command table. A length of 0 closes that path.
+    """
 
     __slots__ = ("_get", "_set", "get_key_max", "grouped_key_max", "is_screened", "set_key_max")
 
@@ -20,7 +22,7 @@ class Paths:
         self.grouped_key_max = 0  # In a grouped bucket, a GET is a step (R12).
 
     def choose(self, node: Node, rights: Rights, tracker: Tracker | None) -> None:
-        """Chooses anew, after a change of the rights, the quotas, tracking, or the selected bucket."""
+        """Decides anew which checks the commands need, after a change of rights, quotas, tracking or the selected bucket."""
         bucket = node.bucket
         self.is_screened = not rights.is_unlimited or tracker is not None or bool(node.quotas.full)
         is_plain = rights.uses_bucket(bucket.label) and (tracker is None or tracker.is_passive_in(bucket))

@@ -45,7 +45,7 @@ class _OneAtATime(NamedTuple):
 
 
 class Patience:
-    """Judges the client of a connection that has existed since `opened_ms` at the earliest."""
+    """Judges whether the client of one connection has given up. The connection was opened at `opened_ms` or later."""
 
     __slots__ = (
         "_client_end",
@@ -113,12 +113,13 @@ class Patience:
     # Writes that have not begun.
 
     def is_in_doubt(self) -> bool:
-        """Returns whether the next write has to ask `delay_ms` before it begins."""
+        """Returns whether the client may have left, so that `delay_ms` has to be asked before the next write begins."""
         return bool(self.has_left or self._held_until_ms or self._may_be_old() or self._stale_end() != OPEN)
 
     def delay_ms(self, *, expects_reply: bool = False) -> float:
-        """Returns how long the next write has to wait before it asks again. At 0, it begins, unless the client `has_left`.
-        `expects_reply` says that the reply to an earlier command is still to be sent, and can test the client.
+        """Returns how long to hold the next write before calling this again. At 0, the write begins, unless the client
+        `has_left`. `expects_reply` says that an earlier command's reply is still to be sent, which will show whether the
+        client reads.
         """
         now = self._now
         if self._may_be_old():
@@ -141,13 +142,17 @@ class Patience:
         return 0.0 if self.has_left else max(0.0, self._held_until_ms - self._now.now_ms)
 
     def _may_be_old(self) -> bool:
-        """Returns whether the next write may have been sent before or during a pause that the client has not outlasted."""
+        """Returns whether the next write may date from before the end of this node's last pause, with no sign since then that
+        the client is still there.
+        """
         now = self._now
         is_near = now.now_ms < now.old_input_until_ms or self.fresh_until_ms < now.pause_ended_ms
         return is_near and self._seen_open_ms < now.pause_ended_ms
 
     def _stale_end(self) -> int:
-        """Returns the state of the client's end if that matters for the commands that wait, and otherwise OPEN."""
+        """Returns whether the client's end of the socket is OPEN, SHUT or RESET. It counts as OPEN while the waiting commands
+        have only just arrived, or if the client wants no replies.
+        """
         return OPEN if self._now.now_ms < self.fresh_until_ms or self._wants_no_replies else self._client_end()
 
     @property

@@ -64,7 +64,7 @@ class Permit:
         return self in self._admission.holders
 
     def acquire(self) -> bool:
-        """Returns whether the waiting commands may begin. If not, `admit` or the next flush of replies resumes them."""
+        """Tries to get or keep the permit, and returns whether the waiting commands may begin. If not, they resume later."""
         admission = self._admission
         if self in admission.waiting:
             return False
@@ -98,7 +98,9 @@ class Permit:
             self.release()
 
     def note_hang_up(self) -> None:
-        """Refuses the first blocking pop in the backlog and all behind it, because a popped job would go to nobody."""
+        """Notes that the client has closed its sending side while commands wait. The first blocking pop in the backlog and
+        all commands behind it are refused, because a popped job would go to nobody.
+        """
         self._backlog.refuse_from(self._is_blocking_pop)
         self._has_hung_up = True
         self._admission.note_hang_up(self)
@@ -130,7 +132,9 @@ class Permit:
     # What admission control calls.
 
     def label(self) -> Label:
-        """Returns the name of the last command that runs or is next to run, and the first argument of the last that has any."""
+        """Returns the kind and the key under which admission control counts the commands that run, or are next to run. The
+        kind is the name of the last command. The key is the first argument of the last command that has arguments.
+        """
         work = self._admission.holders.get(self)
         lines = None if work is None else work.requests
         if lines is None:

@@ -54,7 +54,9 @@ _SETS: list[Container[bytes]] = [(), (), (), _SET, _COMMAND_UNITS_MS, _SET]  # T
 
 
 def _expiring_set(arguments: Request, wall_ms: int) -> tuple[bytes, bytes, bytes, int]:
-    """Parses `SET key value EX|PX time`, SETEX or PSETEX. The expiry is in wall-clock milliseconds, or -1 for any other form."""
+    """Parses `SET key value EX|PX time`, SETEX or PSETEX into name, key, value and expiry in wall-clock milliseconds. The
+    expiry is -1 if the command has any other form.
+    """
     # hot path
     if len(arguments) == 5:
         name, key, value, option, time = arguments
@@ -121,7 +123,7 @@ class Pipeline:
         return bool(self._replies.batches or self._backlog) and (blocked is None or blocked.is_trying)
 
     def new_batch(self) -> ReplyBatch:
-        """Queues a batch with one reply slot and no request, so the slow log and the error statistics cannot name its command."""
+        """Queues a batch with one reply slot, and returns it. The batch has no request, so logs cannot name its command."""
         batch = lone_slot(self._client, self._client.now.now_ms)
         self._replies.add(batch, 1)
         return batch
@@ -217,8 +219,8 @@ class Pipeline:
         client.activity.note(name)
 
     def _sample(self, requests: list[Request], count: int, node: Node) -> int:
-        """Takes the hot-key samples that fall on the first `count` requests, and returns the index of the next one. These
-        requests are not in `commands_total` yet.
+        """Samples the first `count` requests for the statistics of hot keys, and returns the index of the next request to
+        sample. These requests are not in `commands_total` yet.
         """
         clients = self._client.clients
         while (index := clients.hot_keys.next_sampled - clients.commands_total) < count:
@@ -298,7 +300,9 @@ class Pipeline:
         return self._window.may_read(len(self._reading), len(self._admission.holders))
 
     def _is_answered_before(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
-        """Returns whether all earlier commands are known to be answered. Within a batch, only an answered barrier tells that."""
+        """Returns whether all commands before `requests[index]` are known to be answered. In the middle of a batch, that is
+        known only if the previous command is an answered barrier, such as WAIT.
+        """
         if index:
             before, _ = self._table.innermost(requests[index - 1])
             return batch.replies[index - 1] is not None and before is not None and before.barrier
@@ -312,7 +316,9 @@ class Pipeline:
     # The modes of a connection.
 
     def _mute_first(self, requests: list[Request]) -> list[bytes | None]:
-        """Returns the slot for the first request under CLIENT REPLY OFF or SKIP, and moves the other requests to the backlog."""
+        """Prepares the first request to run under CLIENT REPLY OFF or SKIP, and returns its reply slot, which drops the reply
+        of most commands. The other requests move to the backlog.
+        """
         self._backlog.put_back(requests[1:])
         del requests[1:]
         self._replies.mute(self._replies.muted - 1)
@@ -384,8 +390,8 @@ class Pipeline:
     # Writes that the client may have given up.
 
     def _before_abandoned_write(self, requests: list[Request]) -> list[Request]:
-        """Returns the requests before the first write that the client may have given up, and moves the others to the backlog. If
-        that write comes first, it waits until the node can tell.
+        """Returns the requests before the first write that the client may have given up, and moves the others to the backlog.
+        If that write is the first request, it is held until the node can tell whether the client has left.
         """
         batches = self._replies.batches
         if batches and batches[0].began_ms < self._client.now.pause_ended_ms and None in batches[0].replies:
@@ -454,7 +460,7 @@ class Pipeline:
         return True
 
     def next_wave(self) -> None:
-        """Starts the queued writes that are due. They outlast their connection, and a timer then calls this again."""
+        """Starts the queued writes whose earlier commands are answered. After the connection has closed, a timer calls this."""
         client = self._client
         if self.queued and self._patience.is_in_doubt() and self._holds_writes(self.next_wave):
             return
@@ -464,7 +470,7 @@ class Pipeline:
             client.node.after(CLOSED_CHECK_MS, self.next_wave)
 
     def _must_wait(self, role: int, batch: ReplyBatch, index: int) -> bool:
-        """Returns whether a write has to wait for its wave. In a grouped bucket, all writes keep their order anyway."""
+        """Returns whether a write has to wait for earlier writes on other keys (waves.py). In a grouped bucket, none has to."""
         return (
             role >= HANDS_OVER
             and not self._client.node.bucket.grouped

@@ -58,8 +58,8 @@ class Redirector:
             self._pipeline.run(requests)
 
     def _run_or_redirect(self, requests: list[Request]) -> None:
-        """Runs the requests before the first one that is to get MOVED, or redirects that one if it comes first. The earlier ones
-        have to run first, since they may begin a MULTI or select a bucket.
+        """Runs the requests up to the first that is to get MOVED, and puts the rest back. If that is the very first request,
+        it is redirected now. Earlier requests have to run before a redirect, since they may begin a MULTI or select a bucket.
         """
         is_alone = (
             len(requests) == 1
@@ -83,7 +83,9 @@ class Redirector:
             self._redirect(requests[0], may_repeat)
 
     def _redirect(self, arguments: Request, may_repeat: bool) -> None:
-        """Answers with MOVED, or runs the command if it has got that often enough. With `may_repeat`, it may be a repetition."""
+        """Answers a command with MOVED, or runs the command if it has already got MOVED often enough. `may_repeat` says that
+        the client may be repeating a command that was redirected before.
+        """
         slot = self._slot_of(arguments)
         command = hash(tuple(arguments))
         reply, _, awaited = self._redirects[slot]
@@ -110,7 +112,9 @@ class Redirector:
         return slot_of(keys[0]) if keys else None
 
     def _sample(self, requests: list[Request], is_alone: bool) -> bool:
-        """Returns whether the last request is to get MOVED. If it is the only one, this also begins the redirect of its slot."""
+        """Checks now and then whether the last request shows an old slot map, and returns whether that request is to get
+        MOVED. If it is the only request, this also begins the redirect of its slot.
+        """
         now_ms = self._now.now_ms
         clients = self._clients
         is_paused = now_ms < max(self._redirects.paused_until_ms, clients.next_sample_ms)

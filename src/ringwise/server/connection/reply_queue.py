@@ -230,7 +230,9 @@ class ReplyQueue:
             self._transport.in_next_turn(self._run_deferred)
 
     def send_pieces(self, batch: object, index: int, pieces: Source, reply: Callable[[bytes], None]) -> None:
-        """Writes a long reply, one piece in each turn. Then `reply` gets b"", or the error if the first piece has failed."""
+        """Writes a long reply to the socket, one piece in each turn. At the end, it calls `reply` to fill the slot: with b"",
+        or with the error if the first piece could not be made.
+        """
         self.when_writable(batch, index, partial(self._ask_for_piece, batch, index, pieces, reply))
 
     @property
@@ -273,7 +275,9 @@ class ReplyQueue:
     # The end of a turn, and of the connection.
 
     def begin_flush(self) -> Batch | None:
-        """Removes and returns the only batch if it is fully answered. After None, the caller uses `take_ready`."""
+        """Begins a flush. If the queue is one fully answered batch, it removes and returns that batch. Otherwise it returns
+        None, and the caller uses `take_ready`.
+        """
         # hot path
         self.is_dirty = False
         self.flushed_ms = self._now.now_ms
@@ -324,7 +328,9 @@ class ReplyQueue:
         return is_followed and self.blocked is not None and not self._transport.closing
 
     def end_deferred(self) -> None:
-        """Settles the postponed replies of a closed connection, because queued writes may be waiting for them."""
+        """Fills the slots that `after_earlier` and `when_writable` have left open, once the connection is closed. Queued
+        writes may be waiting for these slots.
+        """
         for batch in self.batches if self._deferred or self._large else ():
             for index in range(len(batch.replies)):
                 if answer := self._deferred.pop((batch, index), None):

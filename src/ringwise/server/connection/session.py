@@ -162,7 +162,7 @@ class Session:
         return not (self._replies.batches or self._backlog or client.subscriber.topics or client.id in self._monitors)
 
     def receive(self, data: bytes, has_waited: bool = False) -> None:
-        """Starts the commands in these bytes. `has_waited` says that the last read may have left them in the socket."""
+        """Parses a client's bytes, and starts their commands. `has_waited` says that the bytes may have waited in the socket."""
         # hot path
         transport = self._transport
         if transport.closing:

@@ -11,7 +11,9 @@ from ringwise.server.transactions.multi import QUEUED
 
 
 def log_slow_batch(client: Client, table: CommandTable, batch: Batch) -> None:
-    """Logs the first command whose reply is not written yet, or its EXEC. The later commands have only waited for that one."""
+    """Adds one command of a slow batch to the slow log: the first whose reply is not written yet, since the later commands
+    have only waited for it. For a transaction, the EXEC is logged.
+    """
     if not batch.requests:
         return
     replies = batch.replies

@@ -106,7 +106,9 @@ class Tracker:
             self._own[node.bucket.number, key] = bytes(record[CHECKSUM])
 
     def follow_buckets(self) -> None:
-        """Follows a change of the user's buckets, and has the client drop its cache, which has missed their invalidations."""
+        """Registers the tracker again after its user has got other buckets. The client is told to drop its cache, because it
+        has missed the invalidations of those buckets.
+        """
         self._node.tracking.add(self, self.drop_all)
 
     # -- what the node calls (core/tracking/tracked_keys.py)
@@ -129,7 +131,7 @@ class Tracker:
         self._changes.append(((bucket, key), set(checksums)))
 
     def send(self) -> None:
-        """Sends the invalidations. With NOLOOP, it waits for the latest replies, which bring the client's own records."""
+        """Sends the collected invalidations. With NOLOOP, it first waits until the client's own writes are answered."""
         if self._is_waiting:
             return
         if self.skips_own and None in (replies := self._subscriber.replies.newest()):

@@ -58,7 +58,9 @@ class Transport:
         self.kill()
 
     def guarded[T](self, callback: Callable[[T], None]) -> Callable[[T], None]:
-        """Wraps `callback` so that an exception ends only this connection, and not the link of the peer whose frame is read."""
+        """Returns a wrapper of `callback` in which an exception ends only this connection. A callback often runs while the
+        node handles a peer's message, where an uncaught exception would close the link to that peer.
+        """
 
         def run(result: T) -> None:
             try:

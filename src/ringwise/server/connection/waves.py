@@ -26,7 +26,7 @@ Start: TypeAlias = Callable[[], None]
 
 
 def role_of(name: str, flags: str, group: str) -> int:
-    """Returns the role by which a command is ordered in a pipeline, or 0 if it writes nothing."""
+    """Returns the role that orders a write in a pipeline (STORES, CHANGES, HANDS_OVER or DELETES), or 0 for a non-write."""
     if "write" not in flags:
         return 0
     if group in _OF_QUEUES or name in _OF_EXPIRY:
@@ -35,7 +35,10 @@ def role_of(name: str, flags: str, group: str) -> int:
 
 
 class Waves:
-    """The writes of a connection that wait for earlier ones. These are looked for on demand, so a plain SET pays nothing."""
+    """Makes a connection's pushes and deletions wait for its earlier unanswered writes. Each role that can wait has a *line*:
+    a queue of the reply slots that it waits for, and of its own waiting commands. Lines are filled on demand, so a SET pays
+    nothing.
+    """
 
     def __init__(self, role_in: Callable[[Request], int]) -> None:
         self._role_in = role_in
@@ -87,6 +90,6 @@ class Waves:
 
 
 def _drop_answered(line: deque[tuple[Batch, int] | Start]) -> None:
-    """Removes the answered writes from the front of a line. A batch that is sent has no slots, and counts as answered."""
+    """Removes the answered writes from the front of a queue. The writes of a batch that is sent count as answered."""
     while line and type(slot := line[0]) is tuple and not (slot[0].replies and slot[0].replies[slot[1]] is None):
         line.popleft()

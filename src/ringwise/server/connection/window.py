@@ -20,8 +20,8 @@ ROUND_SHARE_HIGH = 0.25
 
 
 class Window:
-    """The limits of one connection. The size is fitted once in each *round*, which lasts until one of the commands that have left
-    the backlog during the round is answered.
+    """Limits the unanswered commands (`size`) and reads (`reads_max`) of one connection. The size is adjusted once in each
+    *round*, which lasts until a command that has left the backlog during the round is answered.
     """
 
     __slots__ = ("_lacks_reads", "_node", "_round_began_ms", "_round_commands", "reads_max", "size")

@@ -10,7 +10,7 @@ WRITTEN_MAX = 64  # A connection that has sent more writes between two WAITs get
 
 
 class WrittenKeys:
-    """The keys written in the selected bucket, and their levels. For other buckets, WAIT relies on what the replies promised."""
+    """The keys that a connection has written in its selected bucket, and the consistency levels of these writes."""
 
     __slots__ = ("_wrote_elsewhere", "keys", "levels")
 
@@ -42,7 +42,7 @@ class WrittenKeys:
         return wrote_elsewhere
 
     def note_confirmed(self, last_key: bytes, level: Level) -> None:
-        """Forgets all writes but that of `last_key`. `level` is the level of the writes that follow."""
+        """Forgets the writes that WAIT has confirmed, except that of `last_key`. `level` is the level of the next writes."""
         self.keys.clear()
         self.keys.append(last_key)
         self.levels = [level]

@@ -98,8 +98,10 @@ class _Member:
         self.task.lines = step.lines if step.copies else []
 
     def _add_wide(self, line: Request) -> None:
-        """Adds the keys of a script, or of a command on several groups. A script is expected to write the keys that it wrote in
-        earlier calls. A large copy names no written key, so that other steps can pass it.
+        """Adds the keys of a script, or of a command on several groups, to those that the step names and writes.
+
+        A script is expected to write the keys that it wrote in earlier calls. A large copy names no written key, so that
+        other steps can pass it.
         """
         command, line = self.view.call.table.innermost(line)
         if command is None:
@@ -120,8 +122,8 @@ class _Member:
 
     @property
     def likeness(self) -> Hashable | None:
-        """Returns a value that is equal for the steps of a turn that commit together, or None if this step must not be batched in
-        that way.
+        """Returns the value by which the steps of a turn are batched: steps with the same bucket and script commit together.
+        Returns None if this step has several scripts, names no key, may publish, or uses a contended group.
         """
         bucket = self.view.bucket
         if len(self.scripts) > 1 or not self.named or self.may_publish:
@@ -277,8 +279,10 @@ class _Transaction:
                 wait(partial(node.after, PAUSE_MS * (1 + node.rng.random()) / 2))
 
     def _may_pass(self, failure: Failure, failed_before: int) -> bool:
-        """Returns whether another attempt should follow this failure. Conflicts are tried again, but a batch of several steps
-        gives up soon, so that no step waits long for the keys of another. A missing majority gets a request timeout to come back.
+        """Returns whether another attempt should follow this failure.
+
+        Conflicts are tried again, but a batch of several steps gives up soon, so that no step waits long for the keys of
+        another. A missing majority is tried again only if a link has just been lost.
         """
         if self._batch.is_loose and not isinstance(failure, Rerun):
             return False
@@ -331,8 +335,8 @@ class _Transaction:
         return used, results
 
     def _wait_for_turn(self, attempt: Attempt) -> None:
-        """Gives way to a script that is listing keys, locks the contended groups, and closes the batch. Raises Rerun if steps
-        that have joined meanwhile need mutexes first.
+        """Waits until the attempt may run: it gives way to a script that is listing keys, and locks the contended groups.
+        Then it closes the batch to further steps. Raises Rerun if steps that have joined meanwhile need mutexes first.
         """
         node = self._node
         members = len(self._members)
@@ -351,7 +355,9 @@ class _Transaction:
                 raise Rerun
 
     def _learn_from(self, used: UsedGroups, failure: Failure) -> None:
-        """Notes for the next attempt which keys this one has used, which groups to lock, and how far ahead to set the time."""
+        """Notes what a failed attempt teaches the next: which keys it uses, which groups to lock, and how far ahead of the
+        clock to set the transaction's time.
+        """
         lessons = self._lessons
         keys = used.keys()
         self._written = used.written or self._written
@@ -411,7 +417,9 @@ class _Transaction:
         return result
 
     def _check_run(self, view: AcrossView, results: list[Result]) -> None:
-        """Raises Rerun if the run has found further keys to flag, has told too early a time, or lacks a mutex to publish."""
+        """Raises Rerun if the run has to be repeated: it has found further keys to make linearizable, has given a script too
+        early a TIME, or would publish without the mutexes of its groups.
+        """
         if not view.keys_to_flag <= self._lessons.keys_to_flag:
             self._lessons.keys_to_flag |= view.keys_to_flag
             for each in self._members:
@@ -438,8 +446,8 @@ class _Transaction:
     # -- listings
 
     def _listing_of(self, attempt: Attempt, pattern: bytes) -> Listing:
-        """Returns the listing for a pattern, and scans the cluster for it on first use. A scan may have to wait for a step on any
-        key, so this raises Rerun if the attempt already holds a lock.
+        """Returns the listing of the keys that match a pattern, and scans the cluster for them on first use. A scan may have
+        to wait for a step on any key, so this raises Rerun if the attempt already holds a lock.
         """
         if (listing := self._listings.setdefault(pattern)) is None:
             if attempt.has_lock:

@@ -128,7 +128,9 @@ class AcrossView(GroupView, kw_only=True):
         return reply
 
     def _note_call(self, function: Function, line: Request) -> None:
-        """Notes a script's command. A script flags its key if it has a condition on that key and uses no other (V10)."""
+        """Notes a command that a script calls, to find out whether the script makes its key linearizable. It does so if it
+        has a condition on that key, and uses no other key (V10).
+        """
         if (keys := self.table.keys_of(line)) and {*keys} != {self._only_key}:
             self._only_key = None
         elif function.may_flag and not self._flagged:
@@ -146,7 +148,7 @@ class AcrossView(GroupView, kw_only=True):
             self._in_reach = {name}
 
     def begin_script(self) -> AbstractContextManager[None]:
-        """Returns a context that does nothing, because the whole transaction was admitted to Lua before the run."""
+        """Resets the state of a script. Returns a context that does nothing, because the transaction may use Lua already."""
         self.time = None
         self.pending_bytes = 0
         return nullcontext()
@@ -157,7 +159,9 @@ class AcrossView(GroupView, kw_only=True):
 
     @property
     def has_told_early_time(self) -> bool:
-        """Returns whether a script has asked for TIME before the run had fetched a key that it writes (R11)."""
+        """Returns whether a script may have got a TIME that is earlier than the last step on a key that the run writes (R11).
+        That is so if the run had not fetched that key when TIME was first called.
+        """
         return self._found_before_time is not None and not self._found_before_time.issuperset(self.used.written)
 
     def run(self, function: Function | None, line: Request, protocol: int) -> bytes:

@@ -66,7 +66,7 @@ class _Try(Call):
 
     @property
     def is_queued(self) -> bool:
-        """A try is never part of a MULTI, although it has an `Order` of its own."""
+        """Returns False, because a try is never part of a MULTI."""
         return False
 
     def wants_receipt(self) -> bool:
@@ -79,7 +79,9 @@ class _Try(Call):
         return True
 
     def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
-        """Takes over a pop that too few owners have acknowledged at a sloppy level, and calls `deliver` once enough have it."""
+        """Takes over a pop that too few owners have acknowledged, and returns whether it did, which is only at sloppy levels.
+        It then calls `deliver` once enough owners have the change.
+        """
         if is_held := self.batch.takes and self.level.sloppy:
             self._confirm([key for key in self.batch.keys if self._is_owner(key)], deliver)
         return is_held
@@ -166,7 +168,7 @@ class Blocked(ReplySink):
         return self.client.node.bucket
 
     def is_abandoned(self, index: int) -> bool:
-        """A try always runs to its end. If the client has left by then, `fill` puts back what the try has taken."""
+        """Returns False, because a try always runs to its end. If the client has left, `fill` puts back what was taken."""
         return False
 
     def note_read(self, size_bytes: int) -> None:
@@ -233,7 +235,7 @@ class Blocked(ReplySink):
             self.end()
 
     def end(self, reply: bytes = b"") -> None:
-        """Ends the wait with `reply`, or with the null of a timeout, unless a try that is under way still finds something."""
+        """Ends the wait, and answers with `reply`, or by default with null. What a running try finds takes precedence."""
         self._last_reply = reply or NULL_ARRAY[self.client.protocol]
         if not self.is_trying:
             self._answer(self._last_reply)

@@ -72,8 +72,8 @@ class Function:
         return self.conditional_if(*values) or self.decides_if(*values)
 
     def as_shared(self, view: View) -> Request | None:
-        """Returns the line to put into a shared step (shared_step.py), or None unless the command alone would be one step at its
-        client's level. Raises a Failure if the line cannot be parsed.
+        """Returns the line by which the command shares a step with its neighbours in a pipeline (shared_step.py). Returns
+        None if the command alone would not be one step at its client's level. Raises a Failure if the line cannot be parsed.
         """
         return None
 
@@ -106,7 +106,7 @@ class Function:
         return False
 
     def may_use_any_key(self, node: Node, table: CommandTable, line: Request) -> bool:
-        """Returns whether the order of a pipeline has to take the command for one on all keys (B1)."""
+        """Returns whether the command may use keys that it does not name, so that a pipeline has to keep its order (B1)."""
         return self.finds_keys(line)
 
     def is_apart(self, view: View, values: Sequence[Any]) -> bool:

@@ -46,7 +46,7 @@ class Gather(Collector):
 
 
 class OwnOrOutlines(Gather):
-    """Collects reads for a command that can do with the outline of a large collection that this node lacks."""
+    """Collects reads. A large collection comes whole if this node has a copy, and may otherwise come as an outline."""
 
     def need(self) -> int:
         return OUTLINE

@@ -20,7 +20,9 @@ NOT_READ = "the owner that was asked has not answered, nothing was changed; try 
 
 
 def reads_here(node: Node, level: Level) -> bool:
-    """Returns whether this node can use `read_as_step`. With key events on, steps go to the first owner instead (R13)."""
+    """Returns whether this node can read a key with `read_as_step`: it owns the grouped bucket, the level is not
+    linearizable, and key events are off. With key events, steps go to the first owner instead (R13).
+    """
     bucket = node.bucket
     is_owner = bucket.grouped and node.id in node.topology.serving[bucket.slots[0]]
     return is_owner and not (level.linearizable or bucket.has_events)

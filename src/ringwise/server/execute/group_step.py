@@ -67,7 +67,7 @@ class Task(Struct, array_like=True, gc=False):
     is_whole: bool = False  # the lines together cannot merge, even if each of them can (R23)
 
     def of_client(self, client: Client) -> Task:
-        """Adds what scripts have to know of a screened client, and returns the task itself."""
+        """Notes in the task which user's rights its scripts have, and whether the bucket is full. Returns the task itself."""
         self.user = b"" if client.login.rights.is_unlimited else client.login.rights.name or NO_USER
         self.is_full = client.node.bucket.is_full
         return self
@@ -85,7 +85,7 @@ PACKED = msgpack.encode(Result({}, [], []))[0]  # the first byte of a result, an
 
 
 def result_of(outcome: bytes) -> Result:
-    """Decodes the outcome of a step. That of one line without watched keys or messages is just the encoded reply."""
+    """Decodes the outcome of a `GroupStep`, which is a packed `Result`, or in the simplest case just one encoded reply."""
     return _RESULT.decode(outcome) if outcome[0] == PACKED else Result({}, [outcome], [[]])
 
 
@@ -144,7 +144,7 @@ class GroupView(View):
         return reply_to(self, function, values)
 
     def error_reply(self, failure: Failure) -> bytes:
-        """Returns the error reply, but raises OverLimit, which ends the step and which no script can catch."""
+        """Returns the error reply for a failed command. An OverLimit is raised instead, so that no script can catch it."""
         cause = failure.__cause__ if isinstance(failure, FailedAfterWrite) else failure
         if isinstance(cause, OverLimit):
             raise cause
@@ -258,14 +258,16 @@ class GroupStep(WideStep):
 
     @property
     def needs_majority(self) -> bool:
-        """Returns whether the step cannot merge. A script that may write does not count, because it has its level raised.
-        Very many lines are not parsed here, because their sender has done that for `is_whole`.
+        """Returns whether the step needs a majority, because its changes could not merge with concurrent ones.
+
+        Scripts do not count, because their level is raised instead. Very many lines are not parsed: their sender has set
+        `is_whole`.
         """
         task = self.task
         return task.is_whole or (len(task.lines) <= PARSED_LINES_MAX and self._has_deciding_line(counts_scripts=False))
 
     def _has_deciding_line(self, counts_scripts: bool) -> bool:
-        """Returns whether a line decides. Very many lines are not parsed, and any command that may decide counts."""
+        """Returns whether the task has a deciding command (R12). Beyond PARSED_LINES_MAX lines, any that may decide counts."""
         # hot path
         task = self.task
         lines = task.lines
@@ -367,8 +369,9 @@ class GroupStep(WideStep):
         return self._ticket
 
     def _ask_for_agreement(self, working_copies: WorkingCopies, savepoint: int) -> None:
-        """Raises NeedsSync if a step that has had a condition has to run again, and make its key linearizable. A condition that
-        shares a script or a transaction with other keys passes, unless a fallback node has counted.
+        """Handles a step that has checked a condition without a majority's agreement. Raises NeedsSync if the step has to run
+        again, and make its key linearizable. A script or a transaction on several keys passes, unless a fallback node has
+        answered.
         """
         if self.task.is_pipeline:
             raise NoStep("each condition has to be agreed by itself")
@@ -383,7 +386,7 @@ class GroupStep(WideStep):
 
 
 def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
-    """Rebuilds a step from the arguments that another node has sent. Their number tells its kind."""
+    """Rebuilds a step that another node has sent. The number of arguments tells a `KeyStep`, a `GroupStep` and a query apart."""
     if len(arguments) == 1:
         return KeyStep.forwarded(table, node, arguments[0])
     if len(arguments) == 3:

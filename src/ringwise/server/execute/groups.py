@@ -43,13 +43,13 @@ def may_cross(client: Client) -> bool:
 
 
 def has_majority(level: Level) -> bool:
-    """Returns False for a level by which the client has chosen speed or availability, and so waits for no majority."""
+    """Returns whether steps at this level may wait for a majority: the level is not local, and neither R nor W is 1."""
     return level.read_scope != LOCAL and level.write_scope != LOCAL and 1 not in (level.r, level.w)
 
 
 def wants_one_moment(bucket: Bucket, level: Level) -> bool:
-    """Returns whether a read or deletion of several keys tries to be one transaction (R23). It does not if that would take it to
-    another data centre by default.
+    """Returns whether a read or deletion of several keys tries to be one transaction (R23). It does not if availability was
+    chosen, nor at the default level `local_quorum`, because a transaction would involve other data centres.
     """
     return not (level.is_default or bucket.prefers_availability(level))
 

@@ -34,11 +34,11 @@ def place_large(
     expiry_ms: int = 0,
     moves: bool = False,
 ) -> int | None:
-    """Stores a result of about `size` bytes under `target`, and returns how many versions that has got, or 0 if nothing was
+    """Stores a result of about `size` bytes under `target`. Returns how many versions the target got, or 0 if nothing was
     stored.
 
-    Returns None if the result is small or cannot be staged, so that the caller has to write it in the ordinary way. With `moves`,
-    the one source is read again before the copy is placed, and nothing is stored if it has gone.
+    Returns None if the result is small or cannot be staged, so that the caller has to write it in the ordinary way. With
+    `moves`, the one source is read again before the copy is placed, and nothing is stored if the source has gone.
     """
     node = to or view.node
     bucket = (to or view).bucket

@@ -13,7 +13,7 @@ from ringwise.wire.resp import Request
 
 
 class Snapshot(Struct, eq=False):
-    """What one command on several groups has found, beside its reply."""
+    """The records that one command on several groups has read, and its reply if that comes in pieces."""
 
     records: dict[bytes, bytes] = {}
     long_reply: Pieces | None = None  # It takes the place of the reply.

@@ -42,10 +42,10 @@ def check_reply_size(size: int) -> None:
 
 
 def array_reply(count: int, elements: Iterable[bytes], stored_bytes: int = 0, header: bytes = b"") -> Encoded | Pieces:
-    """Returns an array of `count` encoded elements, in pieces if it is long. `header` replaces that of a plain array.
+    """Returns an array reply of `count` encoded elements, in pieces if it is long. `header` replaces the usual `*count`.
 
-    A worker thread may take the elements, so the iterable must not pause. `stored_bytes` is the size of the collection, if the
-    reply has all of it.
+    A worker thread may take the elements, so the iterable must not pause. `stored_bytes` is the size of the collection, if
+    the reply has all of it.
     """
     header = header or b"*%d\r\n" % count
     left = iter(elements)
@@ -189,7 +189,9 @@ class LongReply:
         self._client.replies.count_collected(len(piece))
 
     def _collect(self, piece: bytes | Failure) -> None:
-        """Adds a piece to a reply that has to be whole. The commands of a MULTI run side by side, so they share the limit."""
+        """Adds the next piece to a reply that is sent whole, and asks for more. An empty piece completes the reply. A Failure
+        ends it with an error, as does exceeding REPLY_BYTES_MAX, which all commands of a MULTI share.
+        """
         if isinstance(piece, Failure):
             has_written = "write" in self._call.command.flags
             self._end(error((UnknownOutcome(1, 1, str(piece)) if has_written else piece).reply()))

@@ -103,7 +103,7 @@ class Rest:
 
 @dataclass(frozen=True)
 class Late[T]:
-    """Arguments whose error counts only when the command asks for them: HSCAN of an absent key accepts any options."""
+    """Holds parsed arguments, or their error, until the command asks for them. HSCAN of an absent key accepts any options."""
 
     _outcome: T | Failure
 
@@ -125,7 +125,7 @@ class AnyOf(OneOf):
 
 
 def followed(meaning: object) -> Convert:
-    """Returns a converter for `OneOf` that gives the field the pair of `meaning` and the option's argument."""
+    """Returns a converter for a `OneOf` option that takes an argument. The field gets the pair (`meaning`, argument)."""
     return lambda _view, word: (meaning, word)
 
 
@@ -315,7 +315,7 @@ def _reader(hint: Any, default: object, is_last: bool) -> Reader:
 
 
 def _leading(options: type[Options]) -> Reader:
-    """Returns a reader for options that come before other arguments, as in ZADD. Without any, it costs one look-up."""
+    """Returns a reader for options that come before other arguments, as in ZADD. A line without options costs one look-up."""
     words = options._words
     none = options()
 

@@ -48,7 +48,7 @@ _BLIND: dict[str, Callable[..., object]] = {name_of(strings.set_): strings.overw
 
 
 class ItemView(GroupView):
-    """The view on which items run."""
+    """The view on which a participant runs the commands and operations of a transaction."""
 
     seed: int = 0  # seeds the random choices of the present item, so that a repetition makes the same ones
 
@@ -109,7 +109,9 @@ class ItemView(GroupView):
         )
 
     def read(self, key: bytes) -> bytes:
-        """Judges the expiry of a linearizable key by the transaction's time, which may be ahead of this node's clock (R7)."""
+        """Returns the record of a key. Whether a linearizable key has expired is judged by the transaction's time, which may
+        be ahead of this node's clock (R7).
+        """
         # hot path
         record = super().read(key)
         is_flagged = self.working_copies.is_linearizable and is_linearizable(record)
@@ -117,7 +119,9 @@ class ItemView(GroupView):
 
 
 def _operate(view: GroupView, key: bytes, name: str, kind: str, arguments: tuple[bytes | int, ...]) -> bytes:
-    """Applies an operation, and announces key events of `kind`. Returns its result in msgpack if that serves as a reply."""
+    """Applies the operation `name` to a key, and announces key events of `kind`. Returns the result in MessagePack, or nil if
+    the result is neither a number nor a reply.
+    """
     view.arguments = []
     operation = _BLIND.get(name) or OPERATIONS[name]
     run = partial(view.apply, key, operation, *arguments)

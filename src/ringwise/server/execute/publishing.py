@@ -60,7 +60,7 @@ class StepMutexes:
     """The mutexes that one step across groups holds in order to publish."""
 
     def __init__(self, view: PlanView, groups: Iterable[bytes]) -> None:
-        """`groups` are those that the step is likely to use."""
+        """Begins without any mutex. `groups` are those that the step is likely to use, whose mutexes `take_wanted` takes."""
         self._node = view.node
         self._bucket = view.bucket
         self._wanted = set(groups)  # The step takes the mutexes of these groups before it runs.
@@ -105,7 +105,9 @@ class StepMutexes:
             self._node.after(1, partial(self._end, ends[AT_ONCE:]))
 
     def _enter(self, groups: list[bytes], may_queue: bool, then: Callable[[], None]) -> None:
-        """Calls `then` once these mutexes are held. Unless `may_queue`, it does so early if a request has to queue."""
+        """Asks for the mutexes of these groups, and calls `then` once, when all are held. Unless `may_queue`, it calls `then`
+        early if another step holds one of them.
+        """
         term = self._term
         awaited = set(groups)
         calls = [then]

@@ -70,8 +70,8 @@ class Renaming(NamedTuple):
         return before.isdisjoint(now) and view.call.level.r != 1 and not view.sloppy
 
     def end(self, copied: bytes, unseen: bytes, has_all_gone: bool = False) -> None:
-        """Applies the changes in `unseen`, which the deletion of the source has found. Unless `has_all_gone`, it applies only
-        those that take something away.
+        """Applies to the target the last changes of the source, which its deletion has found as the record `unseen`. The
+        target already has the record `copied`. Unless `has_all_gone`, only changes that take something away are applied.
         """
         last = self._in_worker(partial(versions.merge, copied, unseen))
         changes = changes_between(self.role, copied, last, self.view.wall_ms)

@@ -211,7 +211,7 @@ class Members(NamedTuple):
 
 @dataclass(eq=False)
 class StepFunction(Function):
-    """A command on the key in its first argument. Its parser should refuse a wrong line, which saves the lease."""
+    """A command that reads and changes one key, its first argument. It is parsed first, so a wrong line costs no lease."""
 
     read_if: When | None = None  # with these arguments it changes nothing, and runs as a read
     splits: Members | None = None
@@ -284,7 +284,9 @@ class StepFunction(Function):
 
 @dataclass(eq=False)
 class PlanFunction(Function):
-    """A command of several reads and steps. The fields say when it can be simpler or atomic, and get its parsed arguments."""
+    """A command of several reads and steps. Its fields say when it can run in a simpler or an atomic way. Those that end in
+    `_if` are functions of the parsed arguments.
+    """
 
     step_if: When = never  # all of it is one step on its first key
     long_if: When = never  # it is on one key, and goes in parts unless it is in a MULTI

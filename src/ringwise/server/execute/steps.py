@@ -40,8 +40,8 @@ NOT_ONE = Result({}, [], [])  # the lines are not one step, and have not run
 
 
 def run_step(view: PlanView, step: Lines) -> Result:
-    """Runs lines as one step on their group, or across groups if they need that and `may_cross`. If they cannot be one step, it
-    returns `NOT_ONE` for optional lines, and raises a Failure for others.
+    """Runs command lines as one step, and returns its result. It tries their group first, and crosses groups if needed and
+    allowed. If the lines cannot be one step, it returns `NOT_ONE` if they are `is_optional`, and else raises a Failure.
     """
     if not step.crosses:
         try:

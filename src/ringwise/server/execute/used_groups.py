@@ -60,13 +60,13 @@ Use: TypeAlias = tuple[Sequence[bytes], Item, bool]  # An item comes with its ke
 
 
 class TooSlow(Busy):
-    """The run has used up its time, so another one would, too."""
+    """A run of the transaction has used up its time. It is not repeated, because another run would be as slow."""
 
     text = "the transaction has not found all its keys in time, nothing was done; try again"
 
 
 class Rerun(Busy):
-    """The run has shown what the next one has to do differently. No other step was in its way."""
+    """The transaction has to run again, because of something that this run has found out, and not because of a conflict."""
 
     text = Conflict.text
 
@@ -96,7 +96,9 @@ class UsedGroups:
     """Routes the items of one run. Its methods wait, and raise a Failure if the run has to be abandoned."""
 
     def __init__(self, view: PlanView, attempt: Attempt, writes_on_copies: bool, mirrors: dict[bytes, bytes]) -> None:
-        """`mirrors` has this node's copies of large collections from earlier runs, by key, and gets the new ones."""
+        """Begins a run of the attempt. `mirrors` has this node's copies of large collections from earlier runs, by key, and
+        gets the new copies. Unless `writes_on_copies`, each write runs only at its leaseholder.
+        """
         self._mirrors = mirrors
         self._view = view
         self._node = view.node
@@ -116,7 +118,7 @@ class UsedGroups:
         self.until_ms = view.node.now.now_ms + RUN_TIMEOUTS * view.node.config.request_timeout_ms
 
     def prefetch(self, keys: Collection[bytes], with_copies: bool = True) -> None:
-        """Loads the records of these keys in one go. Those of other leaseholders are fetched only `with_copies`."""
+        """Loads the records of these keys in one go. Keys that another node leases are fetched only if `with_copies` is set."""
         # hot path
         attempt = self._attempt
         records = self.copies.records
@@ -237,8 +239,10 @@ class UsedGroups:
         return found
 
     def _whole(self, key: bytes, outline: bytes) -> bytes:
-        """Returns the whole record for an outline, from a local mirror (V4). If that differs from the outline, it raises
-        Conflict, or asks the leaseholder, as it must after the run has changed the collection.
+        """Returns the whole record of a large collection of which the leaseholder has sent only this outline.
+
+        It reads or updates a local copy (V4). If that copy differs from the outline, it raises Conflict, or asks the
+        leaseholder for the record, as it must after the run has changed the collection.
         """
         began_ms = self._node.now.now_ms
         record = self._mirror_after_changes(key)
@@ -257,7 +261,9 @@ class UsedGroups:
         return beside_the_loop(partial(indexed_if_large, value_in(reply)))
 
     def _mirror_after_changes(self, key: bytes) -> bytes | None:
-        """Returns the mirror of an earlier run with the leaseholder's later changes, or None if there is none to update."""
+        """Returns the copy of a large collection that an earlier run has kept, updated with the leaseholder's later changes.
+        Returns None if there is no such copy, or if this node is an owner of the key.
+        """
         node = self._node
         bucket = self._view.bucket
         slot = bucket.slot_of(key)
@@ -277,7 +283,7 @@ class UsedGroups:
         return self._attempt.ask(orders)
 
     def _orders(self, groups: Collection[_Distant], is_last: bool = False) -> Orders:
-        """Returns the orders for the unsent items, by leaseholder. With `is_last`, they name all keys that the run has used."""
+        """Returns a request for each leaseholder with the unsent items of its groups. With `is_last`, it names all used keys."""
         # hot path
         orders = defaultdict[NodeId, Order](Order)
         for group in paced_if_many(groups):

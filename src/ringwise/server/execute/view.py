@@ -85,7 +85,7 @@ class View(Struct, eq=False):
         return self.records[key]
 
     def peek(self, key: bytes) -> bytes:
-        """Returns a record for a key event. This is no use of the key, so a later SET still gets the clock's stamp (R11)."""
+        """Returns a key's record for its key event. Unlike `read`, this does not count as the step's use of the key (R11)."""
         return self.read(key)
 
     def visible(self, key: bytes) -> Sibling | None:
@@ -125,7 +125,7 @@ class View(Struct, eq=False):
         return error(failure.reply())
 
     def long_reply(self, reply: Pieces) -> bytes:
-        """Returns a reply in pieces as one string, or as a ticket. It may pause (B6), and raises OverLimit if it is too long."""
+        """Joins a reply's pieces, or in some views returns a ticket to fetch them. It may pause (B6), and raise OverLimit."""
         return joined(reply)
 
     # -- for plans
@@ -150,17 +150,17 @@ class View(Struct, eq=False):
         pause()
 
     def stage(self, unstaged: Unstaged) -> None:
-        """Has a large copy built (V11). A step on one group raises `unstaged`, and its leaseholder builds the copy."""
+        """Has the owners build a large copy (V11). A step on one group raises `unstaged`, which its leaseholder handles."""
         raise unstaged
 
     def exclude(self, key: bytes, lasts: bool = False) -> None:
-        """Takes the mutex of a key until the command ends or, unless it `lasts`, for a request timeout. A step needs none."""
+        """Takes a key's mutex until the command ends; unless `lasts`, for a request timeout at most. Steps need no mutex."""
 
     def insist(self) -> None:
         """Lets the rest of a move run even if its client gives up (R22), because its first half has been written."""
 
     def ask[T](self, key: bytes, operation: Callable[..., T], *given: bytes | int) -> T:
-        """Applies an operation that replies (core/operations/table.py) as a step, and returns its result."""
+        """Applies an operation to a key as a step, and returns its result. The operation has to be in `REPLYING`."""
         return self.apply(key, operation, *given)
 
     def send(

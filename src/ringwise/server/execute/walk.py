@@ -35,8 +35,9 @@ class Walk:
         return PAGE_NAMES * (SPARSE_PAGES if self.is_sparse else 1)
 
     def page(self, names: int = 0, names_only: bool = True) -> Page | None:
-        """Examines `names` keys, and returns their page, or None after the last one. The first page of a command holds back the
-        connection's later commands. Each further page is read in a turn of its own.
+        """Reads and returns the next page of keys, or None after the last page. It examines `names` keys, by default
+        `names_max`. The first page holds back the connection's later commands. Each further page is read in a turn of its
+        own.
         """
         call = self.call
         if self.is_over:

@@ -53,7 +53,9 @@ class Match:
 
 
 class App:
-    """Serves the routes of one node. `why_not` tells why it should get no requests, and `metrics` has the text for Prometheus."""
+    """Serves the HTTP routes of one node. `why_not` returns the reason why the node is not ready, or None. `metrics` returns
+    the text for Prometheus.
+    """
 
     def __init__(
         self,

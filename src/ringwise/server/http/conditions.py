@@ -71,7 +71,7 @@ def has_conditions(request: Request) -> bool:
 
 
 def is_met(request: Request, name: str, etag: str) -> bool:
-    """Returns whether a key meets the request's If-Match or If-None-Match, if it has that. A missing key has the ETag ""."""
+    """Returns whether a key's ETag meets the header `name` (If-Match or If-None-Match), if any. A missing key's ETag is ""."""
     return name not in request.headers or matches(request.header(name), etag) == (name == IF_MATCH)
 
 

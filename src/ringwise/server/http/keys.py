@@ -137,13 +137,17 @@ def as_json(siblings: list[Sibling], seen: Seen, wall_ms: int) -> tuple[Found | 
 
 
 def etag_of(siblings: list[Sibling]) -> str:
-    """Returns a weak ETag, because JSON and raw answers share it, and the time to live changes without a new version."""
+    """Returns the ETag of a key with these versions. It is a weak ETag, because JSON and raw answers share it, and because
+    the time to live in an answer changes without a new version.
+    """
     names = ",".join(_tag(sibling) for sibling in siblings)
     return f'W/"{names if len(siblings) == 1 else xxh3_64_hexdigest(names.encode())}"'
 
 
 def _tag(sibling: Sibling) -> str:
-    """Returns a version's part of an ETag. A small collection adds a hash, because a removal does not change the name."""
+    """Returns the text that stands for one version in an ETag. For a small collection it includes a hash of the contents,
+    because removing a member does not change the name of the version.
+    """
     name = version_name(sibling)
     if is_of_large_collection(sibling):
         return name

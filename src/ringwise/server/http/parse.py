@@ -64,7 +64,7 @@ def checked_key(key: bytes, config: NodeConfig) -> bytes:
 
 
 def level_of(request: Request, node: Node) -> Level:
-    """Returns the level that `R` and `W` give, else that of `Consistency`, else that of the bucket or the node."""
+    """Returns a request's consistency level: by its headers `R` and `W`, else `Consistency`, else its bucket or the node."""
     counts = {which: request.headers[which].strip() for which in ("R", "W") if which in request.headers}
     for which, count in counts.items():
         if not _COUNT.fullmatch(count):

@@ -105,7 +105,7 @@ def deletion_of(request: Request, key: bytes) -> Write:
 
 
 def _is_put(body: bytes) -> bool:
-    """Returns whether a body is a JSON object with a value, and only with fields of a put."""
+    """Returns whether a body is a JSON object that has `value` or `value_base64`, and no field that `Put` lacks."""
     if b"{" not in body[:_SPACES_MAX]:
         return False
     try:

@@ -23,7 +23,7 @@ NAMED_PER_SECOND_MIN = 100.0
 
 
 class Use(NamedTuple):
-    """A read or a write of one key in one bucket. Commands are counted by this."""
+    """A key of a bucket, and whether it is read or written. Commands with the same `Use` are counted together."""
 
     bucket: str
     key: bytes

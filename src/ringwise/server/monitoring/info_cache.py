@@ -13,7 +13,7 @@ REFILL_MS = 2_000.0  # the time to earn one more token, and also the longest tim
 
 
 class InfoCache:
-    """Replies by their `variant`, which holds all that they depend on and that must not be stale, such as the client's rights."""
+    """Keeps recent replies to INFO. Their key, the `variant`, has all that must not be stale, such as the client's buckets."""
 
     def __init__(self) -> None:
         self._replies: dict[Hashable, tuple[float, str]] = {}  # with the time when each was made

@@ -28,10 +28,12 @@ PENDING_BYTES_MIN = 4096  # smaller changes are not worth a check of Lua's memor
 
 
 class ScriptCalls:
-    """The commands of one run. `hold` is told the size of their pending changes and messages, which count as Lua's memory."""
+    """Runs the commands that one run of a script calls. `hold` is told how many bytes the script's pending changes and
+    messages have, so that they count towards its memory limit.
+    """
 
     def __init__(self, view: GroupView, may_write: bool, may_grow: bool, hold: Callable[[int], None]) -> None:
-        """Unless `may_grow`, a first write that could add data is refused. Later ones pass, as in Redis (S11)."""
+        """Prepares a run. Unless `may_grow`, the script's first write is refused if it could add data, as in Redis (S11)."""
         self._view = view
         self._may_write = may_write
         self._may_grow = may_grow

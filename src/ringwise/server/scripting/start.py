@@ -53,7 +53,9 @@ class ScriptFunction(Function):
     if_known: Callable[[Node, Request], Request | None] = lambda _node, _line: None
 
     def __call__(self, call: Call) -> None:
-        """Starts the usual script on one key as a step at once, without a fiber, and any other one from a plan."""
+        """Starts the script of a call. A known script on one named key usually begins as a step at once, without a fiber. Any
+        other script starts from a plan.
+        """
         # hot path
         node = call.node
         line = call.arguments
@@ -84,7 +86,9 @@ class ScriptFunction(Function):
         return None if line is None or scripts.has_published(line[1]) else line
 
     def with_text(self, client: Client, line: Request) -> Request:
-        """Returns the line with the script's text, which other members may have. Raises a Failure if it is unknown or invalid."""
+        """Returns the command line with the script's text in place of its digest. If this node does not know the digest, it
+        asks the other members. Raises a Failure if the script is unknown or invalid.
+        """
         # hot path
         scripts = client.node.scripts
         if self.by_digest and scripts.get(digest := line[1].lower()) is None and len(digest) == DIGEST_BYTES:
@@ -126,7 +130,7 @@ def _held_back_if_long[T](view: PlanView, work: Callable[[], T]) -> T:
 
 
 def _as_step(view: PlanView, line: Request, keys: list[bytes], crosses: bool = False, mutex: int = NO_MUTEX) -> Value:
-    """Runs a script as one step, and answers the client. One that has published messages before takes a mutex."""
+    """Runs a script as one step, and answers the client. If the script has ever published, a mutex orders its messages."""
     call = view.call
     writes = not view.call.command.only_reads
     if not call.updating and (not keys or HASHTAG in keys[0]):

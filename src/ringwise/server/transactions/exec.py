@@ -70,7 +70,9 @@ class Transaction(ReplySink):
         return Encoded(b"*%d\r\n" % len(self.replies) + b"".join(self.replies))  # type: ignore[arg-type]
 
     def _complete(self, positions: Sequence[int], known: Known) -> None:
-        """Stores the `known` replies, which are indexed by their place in `positions`, and runs the other commands in turn."""
+        """Stores the `known` replies of the commands at these positions, and runs the other commands one after another.
+        `known` is indexed by a command's place in `positions`.
+        """
         # hot path
         for number, at in enumerate(positions):
             if type(reply := known.get(number)) is bytes:
@@ -99,7 +101,7 @@ class Transaction(ReplySink):
         wait_for_each(lambda at, then: self._begin(pieces[at], then), range(len(pieces)), len(pieces))
 
     def _begin(self, positions: list[int], then: Work) -> None:
-        """Starts a piece, and calls `then` when it is answered. One of several commands gets a call with a negative index."""
+        """Starts the commands at these positions as one piece, and calls `then` when the piece is answered."""
         client = self.client
         call = self._call
         if len(positions) == 1:

@@ -55,7 +55,7 @@ Known: TypeAlias = Mapping[int, bytes | Callable[[], bytes]]  # the replies so f
 
 
 class Cut(Exception):
-    """The commands have to run in pieces. Without a reason, there is nothing to hold together."""
+    """Says that the commands have to run in pieces. `reason` is empty if that loses nothing, as with one command on keys."""
 
     def __init__(self, reason: str) -> None:
         self.reason = reason
@@ -65,7 +65,7 @@ class OneStep:
     """Runs the commands on keys, TIME and the messages of a MULTI as one step. The caller then runs the others, such as PING."""
 
     def __init__(self, call: Call, watch: Watch | None, commands: Sequence[Request], is_all: bool) -> None:
-        """`is_all` is False for a piece of a MULTI, which stays within one group. With many commands, this pauses."""
+        """Examines the commands, and pauses if they are many. `is_all` is False if they are only a piece of a MULTI."""
         self._call = call
         self._watch = watch
         self._commands = commands
@@ -247,7 +247,7 @@ class OneStep:
             raise Discarded(self._limit)
 
     def _obstacle(self, reason: str) -> Exception:
-        """Returns what to raise if the commands cannot be one step. A lone command on keys can always run by itself."""
+        """Returns the exception for commands that cannot be one step: Cut if they may run in pieces, and else a CommandError."""
         if self._watch:
             return CommandError(f"EXECABORT {NOT_ONE_STEP}")
         commands = (self._call.table.innermost(line) for line in self._commands)
@@ -332,7 +332,9 @@ class OneStep:
         return any(function.decides(view_of(call.node, line, call.client.protocol)) for function, line in unparsed)
 
     def _run_alone(self, view: PlanView, key: bytes) -> Known:
-        """Runs one read with some messages. The read is an ordinary command, which does not wait for an owner that hangs."""
+        """Runs a transaction of one read and some PUBLISH commands, and returns the replies by position. The read runs as an
+        ordinary command, which unlike a step does not wait for an owner that hangs.
+        """
         call = self._call
         (line,) = self._lines.values()
         (level,) = self._levels.values()
@@ -360,8 +362,8 @@ class OneStep:
             self._call.client.clients.hits += len(self._gets) - misses
 
     def _finished(self, result: Result) -> dict[int, bytes | Callable[[], bytes]]:
-        """Publishes the messages of a stored step, whose mutex the caller holds, and returns the replies by position. Behind a
-        barrier, such as SUBSCRIBE, the reply is a function that publishes when it is called.
+        """Publishes the messages of a committed step, and returns the replies by position. The caller holds the step's mutex.
+        For a command behind a barrier, such as SUBSCRIBE, the reply is a function that publishes when it is called.
         """
         call = self._call
         positions = list(self._lines)

@@ -43,8 +43,8 @@ class _Piece(Struct, eq=False, gc=False):
     stored: set[bytes] = set()
 
     def note(self, role: int, at: int, keys: list[bytes]) -> None:
-        """Notes a write with this role. A deletion that further writes of the piece follow releases nothing, and so waits for
-        nothing. Nobody has to wait for a stored value that the piece deletes again.
+        """Notes that the command at position `at` is a write with this role (connection/waves.py). A deletion waits for other
+        pieces only if it is the last write of its piece. No piece waits for a value that this piece stores and deletes again.
         """
         if role == DELETES:
             self.stored.difference_update(keys)
@@ -62,7 +62,9 @@ class _Piece(Struct, eq=False, gc=False):
 
 
 def _in_waves(pieces: list[_Piece]) -> Iterator[list[_Piece]]:
-    """Yields each piece in the first wave in which it waits for no other. In a circle, the earliest store goes ahead."""
+    """Yields the pieces in waves, each piece in the first wave in which it waits for no other. If pieces wait for each other,
+    the piece that stores a value earliest goes ahead.
+    """
     stores = OrderedDict.fromkeys(paced_if_many(sorted(pieces, key=attrgetter("first_store"))))
     writes = OrderedDict.fromkeys(paced_if_many(sorted(pieces, key=attrgetter("first_write"))))
     behind_stores = sorted(pieces, key=attrgetter("last_handover"))[::-1]
@@ -94,7 +96,7 @@ def _in_waves(pieces: list[_Piece]) -> Iterator[list[_Piece]]:
 
 
 def ends_stage(command: Command) -> bool:
-    """Returns whether no transaction can span this command without keys, as none can span FLUSHDB or SELECT."""
+    """Returns whether a command without keys, such as FLUSHDB or SELECT, divides a MULTI: no transaction can span it."""
     concerns_keys = command.barrier and command.group != "pubsub" and command.name != "wait"
     return concerns_keys or command.name in CHANGE_THE_MEANING
 

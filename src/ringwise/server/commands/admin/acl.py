@@ -150,7 +150,7 @@ def check_peer_port(call: Call, document: Document, changed: Document | None) ->
 
 
 def _check_name(table: CommandTable, rule: str) -> None:
-    """Raises ValueError for an unknown command or category. Unserved commands of Redis pass, so that its users can be loaded."""
+    """Raises ValueError if a rule names an unknown command or category. Every command of Redis counts as known."""
     if rule[1:].startswith("@"):
         is_known = rule[2:] in CATEGORIES
     else:
@@ -189,7 +189,7 @@ def cat(call: Call) -> None:
 
 @planned
 def dryrun(call: Call, _name: bytes, name: bytes, *words: bytes) -> Value:
-    """Judges the command in the bucket that a new connection of that user has selected."""
+    """Answers ACL DRYRUN with OK if the user may run the command on a new connection, and else with the reason why not."""
     rights = rights_of(document_of(call.node), name)
     (command, line) = call.table.innermost(list(words))
     if rights is None:

@@ -15,7 +15,7 @@ from ringwise.server.node_interface import document_of
 
 
 def tried_here(call: Call, change: Change) -> Document | None:
-    """Returns what a change makes of this node's document, or raises Refused. So a refusal needs no majority."""
+    """Tries a change on this node's document, and returns the result. Raises Refused without asking other nodes."""
     try:
         return change(document_of(call.node))
     except ChangeRefused as refusal:
@@ -23,9 +23,8 @@ def tried_here(call: Call, change: Change) -> Document | None:
 
 
 def agree_once(call: Call, change: Change, part_of: Callable[[Document], object]) -> None:
-    """Waits until the members have agreed on a change to one part of the document.
-
-    The agreement may be tried several times, so a change whose result that part already has is not applied again.
+    """Has the members agree on a change of the topology document, and waits for them. `part_of` returns the part that it
+    changes. The agreement may be retried, so the change is skipped if that part already has the result of an earlier try.
     """
     made: list[object] = []
 

@@ -109,7 +109,7 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Value
 def _begin_restore(
     call: Call, name: str, saved: SavedBuckets, users: list[User], document: Document
 ) -> Document | None:
-    """Returns what `begin_restore` does, but refuses at once if the end of the restore would be refused."""
+    """Returns the topology document with which a restore begins. Refuses a restore that would be refused at its end."""
     changed = begin_restore(document, name, saved, call.node.config.members_expected)
     _end_restore(call, name, users, changed or document)
     return changed
@@ -173,7 +173,7 @@ def rw_undo(call: Call, action: bytes, *words: bytes) -> Value:
 
 
 def _order_in(packed: bytes) -> Order:
-    """Returns the order of an undo in a client's argument. Raises Refused if the argument is none."""
+    """Decodes a client's request to undo a flush of some slots. Raises Refused if the bytes are no valid `Order`."""
     order = _decoded(packed, Order, "this is no order of an undo; use 'ringwise undo'")
     if not order.keepers or order.slots != sorted(set(order.slots)):
         raise Refused("an order names at least one member, and its slots ascend; use 'ringwise undo'")

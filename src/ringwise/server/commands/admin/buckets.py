@@ -88,7 +88,7 @@ def _visible(call: Call, document: Document) -> list[BucketRules]:
 
 
 def _usage(call: Call) -> Value:
-    """Keys and bytes count one copy of the whole bucket, but requests count only this node's clients."""
+    """Answers RW.BUCKET USAGE with the keys and bytes of one copy of each bucket, and the requests that this node has got."""
     wait(call.node.keyspace.key_counts.update)
     counts = call.node.keyspace.key_counts.buckets
     usage = []
@@ -178,7 +178,9 @@ def _change(call: Call, change: Callable[..., Document | None], label: str) -> V
 
 
 def _decide(call: Call, change: Change, emptied: str | None = None) -> Document:
-    """Has the members agree on a change, or raises NeedsEmpty. One that empties a bucket is guarded as a flush is (T3)."""
+    """Has the members agree on a change of a bucket, and returns the new document. Raises NeedsEmpty or a Failure. `emptied`
+    names the bucket if the change discards its keys. The change then has to pass the checks of a FLUSHDB (T3).
+    """
     try:
         change(document_of(call.node))  # a refusal needs no majority
     except buckets.NeedsEmpty:
@@ -227,7 +229,7 @@ def described(rules: BucketRules) -> ReplyMap:
 
 
 def flush(call: Call, _how: Annotated[None, choice(ASYNC=None, SYNC=None)] = None, *, of_all: bool) -> Value:
-    """ASYNC and SYNC make no difference: the keys go at once, and their space is freed in the background."""
+    """Runs FLUSHDB, or FLUSHALL with `of_all`. The keys go at once, and their space is freed later, even with SYNC."""
     call.hold_back_others()
     is_abandoned = partial(call.is_abandoned, 0)
     if of_all:

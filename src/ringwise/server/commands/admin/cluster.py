@@ -25,7 +25,7 @@ DISABLED = "ERR This instance has cluster support disabled"  # Programs look for
 
 
 def unless_hidden(command: Command) -> Command:
-    """Lets the command be refused under `--hide-cluster`, except for Ringwise's tools, which find the members by it."""
+    """Returns the command with a handler that refuses it under `--hide-cluster`, except for Ringwise's own tools."""
     unserved = SUBCOMMANDS[command.name]
 
     def run(call: Call) -> None:
@@ -45,7 +45,7 @@ def member_name(member: NodeId) -> str:
 
 
 def cached(describe: Callable[[Call, ClusterMap], Value]) -> Callable[[Call], None]:
-    """Returns a handler that answers with the result of `describe`, which it reuses while the cluster map stays."""
+    """Returns a handler that answers with the result of `describe`, and reuses that reply until the cluster map changes."""
 
     def run(call: Call) -> None:
         clients = call.client.clients
@@ -60,7 +60,9 @@ def cached(describe: Callable[[Call, ClusterMap], Value]) -> Callable[[Call], No
 
 
 def slot_map(describe: Callable[[Call, ClusterMap], Value]) -> Callable[[Call], None]:
-    """Does as `cached`, and tells the primaries of their slots, unless the client is one of Ringwise's own tools."""
+    """Returns a `cached` handler for a command from which clients learn the primary of each slot. The handler also tells each
+    primary which slots the client will expect of it, unless the client is one of Ringwise's own tools.
+    """
     reply = cached(describe)
 
     def run(call: Call) -> None:
@@ -73,11 +75,11 @@ def slot_map(describe: Callable[[Call, ClusterMap], Value]) -> Callable[[Call], 
 
 @slot_map
 def slots(call: Call, cluster: ClusterMap) -> Value:
-    """Returns the ranges with their primary, and then the other owners that are up: Redis, too, omits replicas that are down.
+    """Answers CLUSTER SLOTS with each range of slots, its primary, and its other owners that are up.
 
     A client scans only primaries. redis-py takes the role of a node from its first mention in this list, and coredis from its
     last. So the list begins with the first slot of each primary, and ends with the last slot of each, all without replicas.
-    The lister is the very first, because redis-py sends KEYS and DBSIZE to that node alone.
+    The node that answers KEYS and DBSIZE for all keys is the very first, because redis-py sends these to that node alone.
     """
 
     def describe(member: NodeId, port: int) -> Value:
@@ -192,7 +194,7 @@ def info(call: Call) -> None:
 
 
 def _info(call: Call, _cluster: ClusterMap | None = None) -> Value:
-    """A slot counts as ok while a majority of its owners in this data centre is up, because the default level then works."""
+    """Returns the text of CLUSTER INFO. A slot counts as ok while a majority of its owners in this data centre is up."""
     node = call.node
     topology = node.topology
     local = [topology.in_scope(number, LOCAL) for number in range(len(topology.sets))]
@@ -222,7 +224,7 @@ def my_id(call: Call) -> None:
 
 
 def links(call: Call) -> None:
-    """Lists only the connections that this node has opened."""
+    """Answers CLUSTER LINKS with the links that this node has opened to other members, but not those that they have opened."""
     since = call.node.linked_since
     call.answer(
         [

@@ -69,7 +69,7 @@ class _Removal(Options):
 
 @planned
 def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Value:
-    """A subcommand that changes the topology answers with the epoch that has the change."""
+    """Runs a subcommand of RW.MEMBERS, or without one lists the addresses. A change answers with the new epoch."""
     node = call.node
     change: Callable[..., None]
     document_of(node)
@@ -121,7 +121,7 @@ def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Value:
 
 
 def _aborted(node: Node, document: Document) -> Value:
-    """Returns the reply to ABORT, which names the members that are down: those that it has removed, and those yet to leave."""
+    """Returns the reply to ABORT: the epoch, and the dead members that the abort has removed or that have yet to leave."""
     leaving = [each for each in document.members if not each.weight and each.id not in document.former_ids]
     down: ReplyMap = {
         "removed": [each.name for each in document.former if each.epoch == document.epoch],
@@ -206,7 +206,7 @@ def _status(node: Node) -> Value:
 
 
 def _outage(node: Node, document: Document, down: Collection[NodeId]) -> ReplyMap:
-    """Returns what follows if the members that are down are lost. admin/next_step.py chooses its advice by that."""
+    """Returns the status fields on what a loss of the `down` members would cost, such as the slots left without a copy."""
     lost = losses(document, down) if down else []
     return {
         "lacks_voters": int(len(set(document.voters).difference(down)) < document.majority()),
@@ -230,7 +230,9 @@ def _under_way(node: Node, document: Document) -> ReplyMap:
 
 
 def _sets(document: Document) -> ReplyMap:
-    """Returns the number of distinct sets of owners, and whether regrouping is worthwhile, unless a change is under way."""
+    """Returns the status fields on regrouping: the number of distinct sets of owners, and whether regrouping is worthwhile.
+    While a change is under way, it returns no fields.
+    """
     if document.settled:
         return {}
     lists = [document.routes[number].lists[0] for number in set(document.numbers[:SLOTS])]

@@ -29,7 +29,9 @@ def monitor(call: Call) -> None:
 
 
 def show_to_monitors(sender: Client, table: CommandTable, requests: list[Request], waiting: Iterable[Request]) -> None:
-    """Sends new requests to the monitors. A SELECT among the earlier ones that are `waiting` decides which bucket is shown."""
+    """Sends a client's new requests to the connections that run MONITOR. `waiting` has the client's earlier requests that
+    have not run yet, because a SELECT among them decides which bucket is shown.
+    """
     node = reduce(selected_after, waiting, sender.node)
     lines = []
     for request in requests:

@@ -34,7 +34,9 @@ _Service: TypeAlias = Annotated[bytes, _service]
 
 @planned
 def master_address(call: Call, _name: bytes, service: bytes) -> Value:
-    """The reply is null if no node is ready or the service is unknown, and a client then asks the next node of its list."""
+    """Answers GET-MASTER-ADDR-BY-NAME with the host and port of a ready node. Without one, or for an unknown service, the
+    reply is null, and the client asks the next node of its list.
+    """
     named = wait(call.node.services.sentinel.ask) if service in SERVICE_NAMES else None
     return [named.public_host, str(named.port)] if named else NULL_ARRAY[call.client.protocol]
 
@@ -52,9 +54,10 @@ def master(call: Call, _name: bytes, service: _Service) -> Value:
 
 @planned
 def replicas(call: Call, _name: bytes, _service: _Service) -> Value:
-    """Names one ready node if there is any, because an empty list makes clients ask every other node, also one that hangs. Ruby's
-    client refuses a replica whose ROLE is master. So it gets the cluster port of this node, where `role` expects it and answers
-    as a replica.
+    """Answers SENTINEL REPLICAS with one ready node, if any. An empty list makes clients ask all nodes, even one that hangs.
+
+    Ruby's client refuses a replica whose ROLE is master. So that client gets the cluster port of this node, where ROLE then
+    answers it as a replica.
     """
     is_ruby = call.arguments[:2] == RUBY_ASKS and _may_be_ruby(call.client)
     if (is_ruby and call.node.services.readiness.why_not() is not None) or not (
@@ -80,9 +83,10 @@ def replicas(call: Call, _name: bytes, _service: _Service) -> Value:
 
 
 def role(call: Call) -> None:
-    """Answers master, except to a client that `replicas` has just sent here. The handshake of Ruby's client may be a bare ROLE,
-    like that of any other client, so it is recognised by its recent SENTINEL REPLICAS. If it connects later, for one more
-    connection of a pool, it is told master, and asks the sentinel again.
+    """Answers ROLE with master, or with slave to a Ruby client that SENTINEL REPLICAS has just sent to this port.
+
+    Such a client need not tell its name, so it is recognised by the recent SENTINEL REPLICAS of its host. If it connects
+    later, for one more connection of a pool, it is told master, and asks the sentinel again.
     """
     client = call.client
     if client.profile.on_cluster_port and _host_of(client) in _seekers(client) and _may_be_ruby(client):

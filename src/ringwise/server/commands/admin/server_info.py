@@ -277,7 +277,7 @@ SLEEP_S_MAX = 60.0  # longer than any test waits
 
 
 def debug_sleep(call: Call) -> None:
-    """Answers after so many seconds. Only this connection waits."""
+    """Answers DEBUG SLEEP with OK after the given number of seconds. Only this connection waits."""
     if not call.client.clients.debug:
         raise CommandError("ERR DEBUG is served only by nodes that were started with --debug-commands")
     try:
@@ -330,7 +330,7 @@ KEYSPACE_MS = 100.0  # how long INFO waits for a new estimate of the keys
 
 
 def info(call: Call) -> None:
-    """Answers with the fields of Redis that apply here, or that clients rely on. A greeting may get a cached reply."""
+    """Answers INFO with the requested sections. A bare INFO that is the first of its connection may get a cached reply."""
     is_greeting = call.client.profile.note_info() and len(call.arguments) == 1
     if is_greeting and (text := call.client.clients.info_cache.get(_variant(call), call.node.now.now_ms)):
         call.answer(Verbatim(text))
@@ -354,7 +354,7 @@ def info(call: Call) -> None:
 
 
 def _variant(call: Call) -> Hashable:
-    """Returns all that makes a cached reply to INFO differ between clients, and the epoch."""
+    """Returns the cache key for a reply to INFO: the epoch, and everything that makes the reply differ between clients."""
     client = call.client
     buckets = None if client.login.rights.buckets is None else tuple(client.login.rights.buckets)
     return (
@@ -385,7 +385,9 @@ def _answer_info(call: Call, is_greeting: bool, names: set[str]) -> None:
 
 
 def _join_waits(node: Node) -> dict[str, str]:
-    """Returns what empty nodes wait for: on a member by data centre (T7), and on an empty node the cluster's last answer."""
+    """Returns the INFO fields that say why new nodes cannot join yet. A member gives a reason for each data centre with
+    waiting nodes (T7). A node that is still outside gives the cluster's last refusal.
+    """
     document = node.topology.document
     refused = node.paxos.refused
     if document is None:

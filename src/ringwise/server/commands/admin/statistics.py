@@ -102,7 +102,7 @@ def slowlog_reset(call: Call) -> None:
 
 
 def latency_histogram(call: Call) -> None:
-    """For each bound in microseconds, a histogram has the number of calls that took no longer."""
+    """Answers LATENCY HISTOGRAM: for each command and each bound in microseconds, how many calls took no longer."""
     wanted = {name.decode("ascii", "replace").lower() for name in call.arguments[2:]}
     reply: ReplyMap = {}
     for name, buckets in sorted(call.client.clients.durations.buckets.items()):

@@ -35,7 +35,7 @@ def count(result: Combination, limit: int) -> int:
 
 
 def as_set(view: View, result: Result) -> Value:
-    """Returns a result as a set reply. A long one is not kept in memory, but counted, and computed again while it is sent."""
+    """Returns the members of a result as a set reply. A long result is counted first, and computed again while it is sent."""
     found = (name for name, score in paced(result().candidates) if score is not None)
     first = []
     first_bytes = 0
@@ -58,7 +58,7 @@ def by_score(result: Result) -> list[ScoredMember]:
 
 
 def store(view: View, target: bytes, role: str, sources: Sequence[bytes], result: Result) -> int:
-    """Replaces `target` by a result, and returns the number of its members. `role` is their content type."""
+    """Stores a result under `target`, and returns the number of its members. `role` chooses a set or a sorted set."""
     whole = view.at_length(result)
     size = place_large(view, target, sources, whole.size, partial(content_of_result, role, whole))
     if size is not None:
@@ -82,7 +82,7 @@ def store(view: View, target: bytes, role: str, sources: Sequence[bytes], result
 
 
 def _bytes_max(view: View) -> int:
-    """Returns how many bytes a result may have to be stored through the arguments of one step."""
+    """Returns the size limit in bytes for a result that is stored by one step, which carries all its members."""
     return max(view.node.config.collection_limit(in_pages=False), WHOLE_BYTES)
 
 

@@ -88,7 +88,7 @@ class Area(NamedTuple):
         return [range(square * 4**shift, (square + 1) * 4**shift) for square in sorted(squares)]
 
     def _columns(self, longitude: float, farthest_latitude: float) -> list[range]:
-        """Returns the columns that the area covers: one range, or two at the date line. It is widest at `farthest_latitude`."""
+        """Returns the grid columns that the area covers at its widest latitude: one range, or two across the date line."""
         half_chord = sin(min(self.east_m / EARTH_RADIUS_M, pi) / 2) / cos(radians(farthest_latitude))
         reach = degrees(2 * asin(min(half_chord, 1.0)))
         spans = (_cells(longitude + turn - reach, longitude + turn + reach, LONGITUDE_MAX) for turn in (-360, 0, 360))
@@ -112,5 +112,5 @@ def _middle(cell: int, limit: float) -> float:
 
 
 def _interleaved(column: int, row: int) -> int:
-    """Returns the score of a cell. Reading binary digits in base 4 puts a zero bit before each."""
+    """Returns a cell's score, which interleaves the bits of column and row. Binary digits read in base 4 leave the gaps."""
     return 2 * int(f"{column:b}", 4) + int(f"{row:b}", 4)

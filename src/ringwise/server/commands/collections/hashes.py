@@ -75,7 +75,9 @@ def hmget(view: View, key: Key, *names: Member) -> Value:
 
 @read
 def hgetall(view: View, key: Key) -> Value:
-    """Sorts the fields by name, or as HSCAN does if the hash is too large. HKEYS and HVALS use that order, too."""
+    """Returns all fields of a hash with their values. They are sorted by name, unless the hash is stored in pages and exceeds
+    `PIECE_BYTES`: then they come in the order of HSCAN. HKEYS and HVALS use the same order.
+    """
     if type(fields := view.fields(key)) is not LazyMapping or (size := size_of(view.read(key))) <= PIECE_BYTES:
         return ReplyMap(sorted(fields.items()))
     header = b"%%%d\r\n" % len(fields) if view.protocol == 3 else b"*%d\r\n" % (2 * len(fields))

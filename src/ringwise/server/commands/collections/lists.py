@@ -136,8 +136,8 @@ def linsert(
 def _remove(
     view: View, key: bytes, left: bool, most: int, stretch: lists.Stretch | None, *equal: bytes, total: int = 0
 ) -> int:
-    """Removes up to `most` elements of a stretch in several steps, or only those like `equal`, and returns their number. Both
-    numbers include the `total` that the caller has removed.
+    """Removes elements from a stretch of a list, in several steps, until the stretch ends or `most` are removed in all. With
+    `equal`, it removes only elements with that value. Returns the number removed, plus the caller's earlier `total`.
     """
     while stretch is not None and total < most:
         at_once = min(CHANGED_AT_ONCE, most - total)

@@ -41,7 +41,7 @@ class RangeRemoval(StepFunction):
 
 
 def _may_be_large(call: Call) -> bool:
-    """Returns whether this node has no copy of the set at hand, or a large one. Only then is the command worth a plan."""
+    """Returns whether the call's sorted set may be too large for one step: this node has no copy, or a large copy."""
     node = call.node
     key = call.arguments[1]
     if not can_be(call, key):

@@ -118,7 +118,7 @@ def has_member(view: View, key: bytes, member: bytes) -> Encoded:
 
 @plan(reads=True, moves=True)
 def smove(view: View, source: Key, target: Key, member: bytes) -> Value:
-    """Outside a step, the removal and the addition are separate, so the member is in neither set in between."""
+    """Moves a member between sets, and returns 1, or 0 if the source lacks it. Outside a step, it is briefly in neither set."""
     view.fetch_outlines((source, target))
     if view.members(source):
         view.members(target)  # raises WrongType

@@ -209,7 +209,9 @@ class _Sort(OptionalStore):
             super().__call__(call)
 
     def _with_patterns(self, view: PlanView) -> Value:
-        """Runs a SORT that finds further keys by patterns: as a transaction if it stores, and else at one moment if it can."""
+        """Runs a SORT whose patterns name further keys. It is one transaction if it stores its result, unless availability
+        was chosen. Otherwise it tries to read all keys at one moment, and falls back to separate reads.
+        """
         bucket = view.bucket
         level = view.call.level
         values = self.parse(view)

@@ -99,7 +99,7 @@ def _in_range(view: View, key: bytes, range_: Range, scores: bool) -> Value:
 
 
 def _checked(range_: Range, scores: bool = False) -> Range:
-    """Checks a range and its options, and returns it with the lower bound first, which REV gives last."""
+    """Checks a range and its options, and returns the range with its lower bound first, even if REV has swapped the bounds."""
     if range_.count != -1 and range_.by == RANK:
         raise CommandError(f"{SYNTAX}, LIMIT is only supported in combination with either BYSCORE or BYLEX")
     if scores and range_.by == LEX:

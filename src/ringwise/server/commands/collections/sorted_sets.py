@@ -162,7 +162,7 @@ def in_order(view: View, members: Ranked, *, scores: bool) -> Value:
 def long_in_order(
     view: View, count: int, members: Iterable[tuple[float, bytes]], stored_bytes: int = 0, *, scores: bool
 ) -> Value:
-    """Does as `in_order` for `count` members, which may be so many that the reply comes in pieces."""
+    """Returns `count` members as an array reply, with their scores if `scores`. A long reply comes in pieces."""
     header = b"*%d\r\n" % (2 * count if scores and view.protocol == 2 else count)
     elements = scored_replies(members, view.protocol) if scores else (bulk(member) for _, member in members)
     return array_reply(count, elements, stored_bytes, header)

@@ -35,13 +35,17 @@ _UNBLOCKED = error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
 
 
 def answer_member(clients: Clients, wanted: Connections) -> tuple[int, str]:
-    """Does as `_act` for a client of another member, which reaches the connections of admins only if it is one (P3)."""
+    """Lists, kills or unblocks connections for a client of another member, and returns their number and their lines for
+    CLIENT LIST. The connections of admins are left out, unless that client is an admin (P3).
+    """
     is_admin = wanted.for_admin or clients.is_admin_password is None
     return _act(wanted, [each for each in clients.sessions.values() if is_admin or not each.may_be_admin])
 
 
 def _act(wanted: Connections, visible: Iterable[Client], own: Client | None = None) -> tuple[int, str]:
-    """Lists, kills or unblocks the matching connections, and returns their number and their lines. `own` gets its reply first."""
+    """Lists, kills or unblocks the `visible` connections that match, and returns their number and their lines for CLIENT
+    LIST. The caller's `own` connection is closed only after its reply.
+    """
     ids = set(wanted.ids or ())
     matching = [each for each in visible if (wanted.ids is None or each.id in ids) and _matches(wanted, each)]
     if wanted.action == LIST:
@@ -105,7 +109,7 @@ def _type(_call: Call, text: bytes) -> str:
 
 @planned
 def client_list(call: Call, _name: bytes, *options: bytes) -> Value:
-    """A member that is down or silent is left out of the list."""
+    """Answers CLIENT LIST with a line for each matching connection, except those of members that are down or silent."""
     scope = _usual_scope(call)
     wanted = Connections(LIST)
     if len(options) > 1 and options[-2].upper() == b"SCOPE":
@@ -164,7 +168,7 @@ class _Filters(Options):
 
 @planned
 def client_kill(call: Call, _name: bytes, *words: bytes) -> Value:
-    """The old form has only an address. The new one has filters, all of which must match, and answers with a number."""
+    """Runs CLIENT KILL. With only an address it answers OK; with filters, the number of connections that match all of them."""
     if len(words) == 1:
         if not _end(call, Connections(KILL, None, [_address(call, *words)]), _usual_scope(call), False):
             raise CommandError("ERR No such client")

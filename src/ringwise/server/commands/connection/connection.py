@@ -86,7 +86,7 @@ def _log_in(call: Call, user: bytes, password: bytes) -> None:
 
 
 def readonly(call: Call, reads_replicas: bool) -> None:
-    """Every node takes reads and writes, so this only decides when the client gets MOVED (connection/redirector.py)."""
+    """Runs READONLY or READWRITE. They only affect when the client gets MOVED, because every node takes reads and writes."""
     call.client.profile.set_reads_replicas(reads_replicas)
     call.reply(OK)
 
@@ -172,7 +172,7 @@ def client_switch(call: Call) -> None:
 
 
 def client_reply(call: Call) -> None:
-    """Only ON is itself answered."""
+    """Runs CLIENT REPLY, which turns replies ON or OFF, or drops the next reply with SKIP. Only ON is itself answered."""
     client = call.client
     how = call.arguments[2].upper()
     if how not in (b"ON", b"OFF", b"SKIP"):

@@ -70,7 +70,7 @@ def copy(view: View, source: Key, target: Key, options: _CopyOptions) -> Value:
 
 @plan(reads=True, copies=True, moves=True)
 def rename(view: View, source: Key, target: Key, *, replaces: bool = True) -> Value:
-    """Outside a step, the target is written before the source is deleted, so both keys exist in between."""
+    """Runs RENAME, or RENAMENX unless `replaces`. Outside a step, both keys exist briefly, as the target is written first."""
     view.exclude(source, lasts=True)
     view.fetch([source])
     is_moved = source != target and _move(view, source, target, None, replaces)
@@ -84,7 +84,9 @@ rename_new = replace(rename.variant(replaces=False), target_conditional_if=alway
 
 @plan(reads=True, apart_if=always)
 def move(view: View, key: Key, bucket: Annotated[Node, numbered_bucket]) -> Value:
-    """Both buckets have the key in between, so MOVE is refused unless availability was chosen (R23)."""
+    """Moves a key to another bucket, and returns 1, or 0 if the key is absent or that bucket has it. Both buckets have the
+    key in between, so MOVE is refused unless availability was chosen (R23).
+    """
     if not _is_elsewhere(view, bucket):
         raise CommandError(_SAME)
     if isinstance(view, PlanView) and not view.bucket.prefers_availability(view.call.level):
@@ -125,7 +127,10 @@ def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replace
 def _place_large(
     view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool, *, moves: bool = False
 ) -> int | None:
-    """Does as `place_large` for a collection. Raises CopyTooLarge if neither way can copy it."""
+    """Copies a large collection to the target (V11), and returns how many versions the target got, or 0 if it was not
+    written. Returns None if the caller has to copy the source in one step, and raises CopyTooLarge if the source is too large
+    for that.
+    """
     if (shown := view.visible(source)) is None or reading.is_plain(shown):
         return None
     record = view.read(source)

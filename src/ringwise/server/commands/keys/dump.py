@@ -54,8 +54,8 @@ def rw_dump(view: View, key: Key, cursor: bytes | None = None) -> Value:
 
 @planned
 def rw_dumpcopy(call: Call, key: Key, cursor: bytes | None = None) -> Value:
-    """Does as RW.DUMP, but takes a linearizable key as the answering owners have it, without their agreement (V10). Without a
-    cursor, the reply has all members of a collection if they fit, because no other command could read them.
+    """Answers RW.DUMPCOPY in the format of RW.DUMP, but reads a linearizable key without a majority's agreement (V10).
+    Without a cursor, the reply has all members of a collection if they fit, because no other command could read them.
     """
     node = call.node
 
@@ -93,7 +93,7 @@ def rw_xload(view: View, key: Key, *values: bytes) -> Value:
 def dumped(
     key: bytes, record: bytes, bucket: Bucket, wall_ms: int, cursor: bytes | None, whole_bytes_max: int
 ) -> list[Value]:
-    """Returns the reply of RW.DUMP. Without a cursor, a large collection has its members only within `whole_bytes_max`."""
+    """Returns the reply of RW.DUMP for a record. Without a cursor, a collection over `whole_bytes_max` has no members in it."""
     reply: list[Value] = [versions.context_of(record).token(bucket.context_key(key))]
     visible = reading.visible_version(record, wall_ms)
     if visible is not None:

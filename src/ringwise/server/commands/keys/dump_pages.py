@@ -76,7 +76,9 @@ def members_from(kind: str, record: bytes, wall_ms: int, place: bytes) -> Iterat
 
 
 def _with_groups(stream: Stream, values: list[bytes], *, is_last: bool) -> list[bytes]:
-    """Puts the groups that a page's rows belong to before them, and the stream's head behind the last page, as RW.XDUMP does."""
+    """Returns a page of a stream's rows, preceded by the consumer groups that they belong to. The last page also ends with
+    the stream's head.
+    """
     groups = map(stream.group_of, filter(None, map(stream.row, rows.groups_of(values))))
     return [
         *(copied_group(stream, each) for each in groups),

@@ -120,7 +120,9 @@ def _in_order(siblings: list[Sibling]) -> list[Sibling]:
 
 
 def _merged(copies: Sequence[bytes]) -> bytes:
-    """Merges copies for display. Summaries cannot be merged, so the result has the versions of those that no other covers."""
+    """Merges the owners' copies of a key into one record, for display. Large collections come only as a `Summary`, which
+    cannot be merged. The result then has the versions of those copies that are not behind another copy.
+    """
     if Summary not in map(type, copies):
         return reduce(versions.merge, copies, b"")
     newest: list[bytes] = []
@@ -220,14 +222,16 @@ def _reads_by_level(explanation: Explanation, topology: Topology, wall_ms: int) 
 
 
 def _of_fallbacks(explanation: Explanation, topology: Topology, datacenter: str | None) -> list[bytes]:
-    """Returns what each fallback node in `datacenter`, or anywhere for None, would contribute to a read (R2)."""
+    """Returns the record that each fallback node in `datacenter` would give to a read (R2). None means all data centres."""
     copies = {copy.owner: b"" if versions.is_partial(copy.record) else copy.record for copy in explanation.fallbacks}
     copies |= dict.fromkeys(explanation.without_copy, b"")
     return [record for node, record in copies.items() if datacenter in (None, topology.datacenter_of.get(node))]
 
 
 def _reads(owned: list[bytes], fallbacks: list[bytes], need: int, wall_ms: int) -> Value:
-    """Returns the values that a GET could return, by which `need` nodes answer first. Fallbacks only fill in for owners."""
+    """Returns the distinct values that a GET could return, depending on which `need` nodes answer first. `owned` and
+    `fallbacks` are the records of the owners and of the fallback nodes, which only fill in for missing owners.
+    """
     answers: dict[bytes | None, None] = {}
     counted = [] if any(map(is_linearizable, owned)) else [record for record in fallbacks if record or owned]
     for more in combinations(counted, max(0, need - len(owned))):

@@ -67,7 +67,7 @@ def scan(call: Call, cursor: int, options: ScanOptions, slots: int) -> Value:
 
 
 def _page_in(slots: int, walk: Walk, names: int, names_only: bool) -> Page | None:
-    """Returns the next page with only the keys of these slots, or None after the last. It skips the slots before them."""
+    """Returns the walk's next page with only the keys of `slots`, or None at the end. Other slots are skipped if possible."""
     if slots == EVERY_SLOT or walk.is_over:
         return walk.page(names, names_only)
     if len(walk.call.node.bucket.slots) == SLOTS:  # else any page may have such keys
@@ -108,7 +108,7 @@ def dbsize(call: Call) -> Value:
 
 @planned
 def randomkey(call: Call) -> Value:
-    """Takes one of the first keys behind a random position. Keys are spread about evenly over the positions."""
+    """Answers RANDOMKEY with one of the first keys behind a random position, or with null if the bucket is empty."""
     start = call.node.rng.randrange(len(call.node.bucket.slots) << POSITION_BITS)
     return any_key(call, start)
 

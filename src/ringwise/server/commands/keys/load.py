@@ -45,9 +45,10 @@ WORDS_MAX = 4_000  # of a value: a few milliseconds
 
 @plan(apart_if=always)
 def rw_load(view: View, key: Key, context: bytes, kind: bytes, head: bytes, *words: Data) -> Value:
-    """Replaces a key by the value in `words`, unless it has changed since the read that gave a `context`. `head` is the expiry of
-    a collection. The siblings of a string have expiries of their own, so for a string `head` is the context of its RW.INCR
-    sessions.
+    """Replaces a key by the value in `words`. With a `context`, the key must not have changed since the read that gave it.
+
+    For a collection, `head` is its expiry. For a string, whose siblings have expiries of their own, `head` is the context of
+    its RW.INCR sessions.
     """
     expected = _expected(view, key, context)
     if len(words) > WORDS_MAX:
@@ -65,7 +66,9 @@ def rw_load(view: View, key: Key, context: bytes, kind: bytes, head: bytes, *wor
 
 @plan(apart_if=always)
 def rw_merge(view: View, key: Key, *pieces: bytes) -> Value:
-    """Merges a `SavedPart`, and replies with a `Verdict`. It comes in pieces, because its value may fill a whole argument."""
+    """Merges a part of a backed-up key (`SavedPart`) into the key, and replies with a `Verdict`. The encoded part is split
+    into `pieces`, because it may be longer than one argument can be.
+    """
     encoded = b"".join(pieces)
     try:
         part = decode_part(encoded)
@@ -155,7 +158,9 @@ def _entries(words: Sequence[bytes]) -> list[bytes]:
 
 
 def _expected(view: View, key: bytes, context: bytes) -> bytes:
-    """Returns a context of this key as the load operations take it, or raises BadContext. An empty one stays empty."""
+    """Returns a context token in the form that the load operations take, or b"" for an empty token. Raises BadContext if the
+    token is malformed, or belongs to another key.
+    """
     return context and Context.parse(context, view.bucket.context_key(key)).token()
 
 

@@ -137,7 +137,7 @@ def was_overtaken(context: Context | None, record: bytes) -> bool:
 
 
 def knows_all(write: Write, siblings: list[Sibling]) -> bool:
-    """Returns whether a writer has seen all `siblings`. If not, a context would let its next put silently replace them."""
+    """Returns whether a writer knows all `siblings` that its write has left: there are none, or only its own value."""
     return not siblings or (len(siblings) == 1 and not write.tombstone and siblings[0].value == write.value)
 
 

@@ -22,7 +22,7 @@ class TooLargeToShow(OverLimit):
 
 
 def check_shown(bucket: Bucket, record: bytes, wall_ms: int) -> bool:
-    """Returns whether a record or outline shows a large collection. Raises TooLargeToShow if that exceeds one reply."""
+    """Returns whether a large collection is among a record's live versions. Raises TooLargeToShow if it exceeds one reply."""
     record = outline(record, wall_ms)
     if not is_outline(record) or not any(map(is_of_large_collection, bucket.visible_siblings(record, wall_ms))):
         return False
@@ -32,7 +32,7 @@ def check_shown(bucket: Bucket, record: bytes, wall_ms: int) -> bool:
 
 
 def is_of_large_collection(version: Sibling) -> bool:
-    """Returns whether a version has the artificial dot of an outline, which changes whenever the members do."""
+    """Returns whether a version stands for a whole large collection, which the artificial dot of an outline shows."""
     return version.content_type in COLLECTION_TYPES and version.actor[:8] == version.actor[8:]
 
 

@@ -130,7 +130,9 @@ class _ClaimOptions(Options):
 
 @step(decides_if=always)
 def xclaim(view: View, key: Key, name: bytes, consumer: Data, idle: bytes, *words: bytes) -> Value:
-    """As in Redis, the group is looked up first, and the options begin at the first word that is not an ID."""
+    """Gives the named pending entries to a consumer if they have been idle for long enough, and returns them. As in Redis,
+    the group is looked up before the arguments are checked, and the options begin at the first word that is not an ID.
+    """
     stream, group = with_group(view, key, name)
     idle_ms = integer_of(idle, "ERR Invalid min-idle-time argument for XCLAIM")
     ids = [id_ or LEAST_ID for id_ in takewhile(bool, map(parsed_id, words))]
@@ -157,7 +159,9 @@ def xautoclaim(
     start: Annotated[bytes, lambda _view, text: start_in(text)],
     options: _AutoClaimOptions,
 ) -> Value:
-    """Claims at most CLAIMED_MAX entries, whatever COUNT says, and the client goes on at the cursor."""
+    """Gives idle pending entries from `start` on to a consumer: at most CLAIMED_MAX, whatever COUNT says. Returns the next
+    cursor, the claimed entries, and the IDs of those that were deleted.
+    """
     stream, group = with_group(view, key, name)
     claim = Claim(consumer, idle_ms, view.now_ms, not options.justid)
     count = min(options.count, CLAIMED_MAX)

@@ -111,7 +111,7 @@ def group_of(stream: Stream, key: bytes, name: bytes) -> Group:
 
 
 def entry_reply(view: View, value: bytes) -> Encoded:
-    """Encodes an entry, given the value of its row. One that was deleted has null in place of its fields."""
+    """Encodes a stored stream entry as a reply: its ID, and its fields, which are null if the entry was deleted."""
     text = text_of(value[ENTRY_ID])
     payload = value[PAYLOAD]
     fields = hiredis.pack_command(unpack_fields(payload)) if payload else NULL_ARRAY[view.protocol]  # type: ignore[arg-type]  # its stub has one element

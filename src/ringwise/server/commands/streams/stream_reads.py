@@ -85,8 +85,8 @@ _Streams: TypeAlias = Annotated[Reading, Rest(_streams)]
 
 
 def _reply(view: View, found: Sequence[tuple[bytes, bytes | Pieces]]) -> Value:
-    """Returns the map of keys to their entries, or sends it if it has tickets. The map is encoded here, because a key may be in
-    it twice.
+    """Returns the reply that maps each key in `found` to its entries, or null if there is no key. If entries still have to be
+    fetched from another node, it sends the reply itself, and returns ANSWERED. No dict is used, since a key may occur twice.
     """
     if not found:
         return NULL_ARRAY[view.protocol]
@@ -180,7 +180,7 @@ def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Val
 
 
 def _delivered(view: View, values: list[bytes]) -> Encoded | Pieces:
-    """Encodes delivered entries. Within a step they have no size limit, because they are already pending."""
+    """Encodes the entries that XREADGROUP has delivered. In a step, the reply has no size limit, as they are pending by now."""
     entries = map(partial(entry_reply, view), values)
     if view.is_atomic:
         return Encoded(b"*%d\r\n" % len(values) + b"".join(paced(entries)))
@@ -188,7 +188,9 @@ def _delivered(view: View, values: list[bytes]) -> Encoded | Pieces:
 
 
 def _deliver(view: View, options: _GroupOptions, key: bytes, after: Id, values: list[bytes]) -> None:
-    """Appends to `values` the new entries if `after` is NEW, and else the consumer's pending entries behind that ID."""
+    """Delivers entries of one stream to a consumer, and appends them to `values`. If `after` is NEW, these are new entries,
+    and otherwise the consumer's pending entries behind that ID.
+    """
     (group, consumer) = options.group
     bytes_max = view.collection_bytes_max
     size = 0
@@ -237,8 +239,10 @@ def _is_long(options: _ReadOptions) -> bool:
 
 
 class _OfStreams(PlanFunction):
-    """XREAD or XREADGROUP. By itself, a command for which `apart_if` holds runs at its client's node, which remembers what `$`
-    means and fetches the pieces of a long reply. A MULTI may still make the command part of its step.
+    """The handler of XREAD and XREADGROUP, which can always be part of the step of a MULTI.
+
+    Sent alone, a command for which `apart_if` holds runs at its client's node, which remembers what `$` means and fetches the
+    pieces of a long reply.
     """
 
     def is_apart(self, view: View, values: Sequence[Any]) -> bool:

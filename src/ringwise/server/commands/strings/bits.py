@@ -94,7 +94,7 @@ def bitfield(view: View, key: Key, accesses: _Accesses) -> Value:
 
 
 def _counted(view: View, words: Sequence[bytes]) -> tuple[int, int, int] | None:
-    """Parses [first last [BYTE | BIT]] into both positions and the bits of a unit, or None if the range is always empty."""
+    """Parses the range of BITCOUNT into (first, last, bits in a unit). Returns None if the range is empty for any string."""
     if len(words) not in (0, 2, 3):
         raise CommandError(SYNTAX)
     first, last = map(integer_of, words[:2] or (b"0", b"-1"))
@@ -109,7 +109,7 @@ def bitcount(view: View, key: Key, span: Late[Annotated[tuple[int, int, int] | N
 
 
 def _searched(view: View, words: Sequence[bytes]) -> tuple[int, int | None, int]:
-    """Parses [first [last [BYTE | BIT]]] into both positions and the bits of a unit. As in Redis, the unit is checked first."""
+    """Parses the range of BITPOS into (first, last or None, bits in a unit). As in Redis, the unit is checked before `last`."""
     if len(words) > 3:
         raise CommandError(SYNTAX)
     first = integer_of(words[0]) if words else 0
@@ -121,7 +121,7 @@ def _searched(view: View, words: Sequence[bytes]) -> tuple[int, int | None, int]
 def bitpos(
     view: View, key: Key, bit: int, span: Late[Annotated[tuple[int, int | None, int], Rest(_searched)]]
 ) -> Value:
-    """If the range has no last position, the string counts as followed by zeros."""
+    """Returns the position of the first `bit` in the range, or -1. If the range has no end, zeros follow the string."""
     if bit not in (0, 1):
         raise CommandError("ERR The bit argument must be 1 or 0.")
     if (value := text_at(view, key)) is None:
@@ -148,7 +148,9 @@ def _bits_in(value: Text, positions: range) -> int:
 
 @plan(stores=True, decides_if=always)
 def bitop(view: View, combine: _Operator, target: Key, *sources: bytes) -> Value:
-    """Shorter sources are padded with zeros. `combine` is None for NOT."""
+    """Combines the source strings bit by bit, stores the result under `target`, and returns its length. Shorter sources are
+    padded with zeros. `combine` is None for NOT.
+    """
     if combine is None and len(sources) > 1:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
     view.fetch_outlines(sources)

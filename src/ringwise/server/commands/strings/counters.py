@@ -69,7 +69,9 @@ _sequence = in_range(f"ERR SEQ is a number from 1 to {COUNTER_MAX}", 1, COUNTER_
 
 
 def _overlapping(view: View, key: Key, level: Level) -> Level:
-    """Returns a level whose reads see the earlier writes. It raises a quorum level to that, and refuses a weaker one."""
+    """Returns the level for RW.INCR, whose reads must see its earlier writes. A quorum level is strengthened to ensure that.
+    Raises CommandError for another level that is sloppy, or whose R + W does not exceed the number of owners.
+    """
     level = (
         RAISED_QUORUM
         if level is QUORUM

@@ -13,7 +13,7 @@ from ringwise.wire.replies import Value
 
 
 def text_at(view: View, key: bytes) -> string_parts.Text | None:
-    """Does as `view.string`, but does not copy a long value."""
+    """Returns the string under a key, or None if it is absent. Unlike `view.string`, it does not copy a long value."""
     return string_parts.text_of(view.read(key), view.wall_ms)
 
 

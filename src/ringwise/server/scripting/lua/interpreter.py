@@ -262,7 +262,9 @@ class Interpreter:
         return self._raised is not None or 1000 * (thread_time() - self._began_s) > self._time_ms_max
 
     def _command(self, protocol: int, *line: bytes) -> bytes | None:
-        """Runs a command whose first words `_take` may have collected. After an exception, None stops the script."""
+        """Runs a command for Lua, and returns its encoded reply. The words that `_take` has collected come before `line`.
+        After an exception it returns None, which stops the script.
+        """
         # hot path
         self._lua.set_max_memory(0)
         try:
@@ -278,7 +280,9 @@ class Interpreter:
         return reply
 
     def _take(self, *parts: bytes) -> None:
-        """Collects words for `_command` or `_joined`, because lupa's time grows with the square of the number of arguments."""
+        """Collects some arguments for the next call of `_command` or `_joined`. Lua passes long lists in slices, because
+        lupa's time grows with the square of the number of arguments.
+        """
         self._line += parts
 
     def _joined(self, separator: bytes) -> bytes:

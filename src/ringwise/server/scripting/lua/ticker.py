@@ -63,7 +63,9 @@ class Ticker:
         self.turn_hook_off()
 
     def watch_coroutine(self, depth: int, name: bytes) -> None:
-        """Watches a coroutine, named like `thread: 0x55d0`, in place of the last one at this depth, which Lua may then free."""
+        """Adds a Lua coroutine to the threads that are interrupted. `name` has its address, as in `thread: 0x55d0`. It
+        replaces the coroutine at the same nesting depth, which Lua may free afterwards.
+        """
         with self._lock:
             self._threads[depth] = int(name.removeprefix(b"thread: "), 16)
 

@@ -46,7 +46,7 @@ _DIFFERS = "Redis would make something else of the text"
 
 
 class Values:
-    """The functions that Lua gets. Each that returns strings lifts Lua's memory limit, as interpreter.py explains."""
+    """The JSON and MessagePack functions that Lua can call. Those that return strings first lift Lua's memory limit."""
 
     def __init__(self, lift_limit: Callable[[], None]) -> None:
         self._lift_limit = lift_limit
@@ -111,7 +111,9 @@ def _decode_msgpack(text: bytes) -> object:
 def _first_by_msgspec(
     decode: Callable[[bytes], object], text: bytes, depth_max: int, exact: Iterator[Tokens]
 ) -> Iterator[Tokens]:
-    """Yields the batches that msgspec decodes. If it fails or would differ from Redis, AGAIN and those of `exact` follow."""
+    """Yields the tokens of a text in batches, as msgspec decodes it. If msgspec fails or would differ from Redis, this yields
+    AGAIN, which tells Lua to start over, and then the batches of the slower reader `exact`.
+    """
     try:
         yield from _flattened(decode(text), depth_max, len(text))
     # ValueError: also no UTF-8. TypeError: a map as a key. OverflowError: a date
