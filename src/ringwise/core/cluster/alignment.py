@@ -47,7 +47,9 @@ class Alignment:
 
     @property
     def parts(self) -> int:
-        """Returns into how many parts, at most, `divide` splits the slots of one set of machines. Rounding may add a few."""
+        """Returns the greatest number of parts into which `divide` splits the slots that the same machines own. Each part
+        goes to other processes. Rounding may add a few parts.
+        """
         return len({each for boundaries in self._boundaries for each in boundaries})
 
     def divide(self, table: Sequence[tuple[int, ...]]) -> list[list[int]]:

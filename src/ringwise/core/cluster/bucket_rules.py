@@ -236,9 +236,10 @@ def _with_other_copies(document: Document, rules: BucketRules, changed: BucketRu
 
 
 def _check_datacenters(document: Document, n: Copies | None, waiting: Collection[str], before: Copies | None) -> None:
-    """Raises ChangeRefused if `n` names a data centre that has no members, unless its nodes are `waiting` to join.
+    """Raises ChangeRefused if `n` names a data centre that has neither members nor nodes that are `waiting` to join.
 
-    They may never join, so `n` must also keep as many copies on the members as the N `before` did, or one for a new bucket.
+    Waiting nodes may never join. So if `n` names their data centre, it must still put as many copies on the present members
+    as the earlier N, `before`, did. A new bucket needs one such copy.
     """
     if not isinstance(n, dict):
         return

@@ -28,7 +28,9 @@ def is_grouped(number: int) -> bool:
 
 
 def group_row(row_key: bytes) -> bytes:
-    """Returns the row key that names the group of a key (R12): that of its hash tag, or of b"" in a grouped bucket."""
+    """Returns the row key that stands for the whole group of a key (R12). It is the given row key with the key replaced by
+    its hash tag, if any, or by b"" in a grouped bucket.
+    """
     name = b"" if is_grouped(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big")) else tag_of(key_of(row_key))
     return row_key[:BUCKET_BYTES] + len(name).to_bytes(2, "big") + name
 

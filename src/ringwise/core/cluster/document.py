@@ -127,7 +127,7 @@ class Route(NamedTuple):
 
     @property
     def present(self) -> Route:
-        """Returns the route without the moves that have not begun."""
+        """Returns the route without its future moves: only the present list, and the next list if a move is under way."""
         count = 1 if self.phase == PLANNED else 2
         return self if len(self.lists) == count else Route(self.lists[:count], self.phase)
 

@@ -220,7 +220,9 @@ def _replace(document: Document, old: Member, member: Member) -> Document:
 
 
 def _with_newcomers(document: Document, members: list[Member], waiting: Sequence[Member]) -> list[Member]:
-    """Adds those of the `waiting` nodes to `members` that can join without a conflict. The others are answered later."""
+    """Returns `members` plus each `waiting` node that can join at once: its id, name and address are unused, its data centre
+    has a member, and there is room.
+    """
     for each in waiting:
         new = _with_name(msgspec.structs.replace(document, members=members), each)
         collides = any(old.id == new.id or old.name == new.name or old.address == new.address for old in members)

@@ -58,10 +58,10 @@ class Joining:
         return not self._seeds or sender in self._seeds or sender in self._callers
 
     def requests(self, member: Member, nodes: int, now_ms: float) -> list[tuple[NodeId, Join]]:
-        """Returns the Join requests to send now, each with its receiver. `nodes` is the number of processes that they speak
-        for.
+        """Returns the Join requests to send now, each with its receiver. `nodes` counts this process and the others on its
+        host that will join through it.
 
-        The receivers are a seed, which changes every few seconds, and the founder. The member that has last refused this node
+        The receivers are the founder, and one seed, which changes every few seconds. The member that last refused this node
         is asked, too, so that it knows that this node still waits (T7).
         """
         if self._began_ms is None or now_ms < self._ask_ms:
@@ -89,10 +89,10 @@ class Joining:
             self._votes[request.member.host, request.member.peer_port] = _Vote(request, now_ms)
 
     def founders(self, expected: int, nodes: int, now_ms: float) -> list[Member] | None:
-        """Returns the nodes that have voted for this node, seeds first, if this node should found the cluster now, or else
-        None.
+        """Returns the other members of the new cluster if this node should found it now, and otherwise None.
 
-        The voters' processes and this node's own, whose number is `nodes`, must add up to at least `expected`.
+        They are the nodes that have voted for this node, seeds first. Each node speaks for some processes of its host, this
+        node for `nodes` of them. These processes must add up to at least `expected`.
         """
         view = self._view()
         if view[:1] != [self._me] or self._callers or self._began_ms is None or now_ms - self._began_ms < LISTEN_MS:

@@ -44,7 +44,9 @@ class Lineage(msgspec.Struct, array_like=True, frozen=True):
         return self.runs[-1] if self.runs else NO_DISK_MARK
 
     def contains(self, disk_mark: DiskMark) -> bool:
-        """Returns whether the disk mark is part of this history. One that is older than all remembered runs passes."""
+        """Returns whether the disk mark is part of this history. A disk mark older than all remembered runs counts as part of
+        it.
+        """
         return disk_mark.counter <= self.forgotten or any(
             last.run == disk_mark.run and disk_mark.counter <= last.counter for last in self.runs
         )
@@ -67,21 +69,21 @@ class Lineage(msgspec.Struct, array_like=True, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """The reason for which two nodes refuse their link. It concerns the directory of `member`, which is one of the two."""
+    """A reason for two nodes to refuse their link: the node that claims to be `member` may run on a copied directory."""
 
     member: NodeId
     name: str
 
 
 class Outdated(Copy):
-    """The directory lacks disk marks of its member, and the node that knows them has no link to that member."""
+    """A reason to refuse a link: the directory is an old copy, because it lacks disk marks that its member has made."""
 
     def __str__(self) -> str:
         return f"the directory of {self.name} is an outdated copy"
 
 
 class Duplicate(Copy):
-    """The member runs in another process, which has just answered."""
+    """A reason to refuse a link: the same member already runs in another process, which has just answered."""
 
     def __str__(self) -> str:
         return f"{self.name} runs already, so this is a second process on a copy of its directory"
@@ -95,14 +97,18 @@ class Forked(Copy):
 
 
 class Undecided(Copy):
-    """The member has another link, which may be that of a process that has ended. A later Hello decides it."""
+    """A reason to refuse a link for now: the member still has a link from another process, which may have ended. The next
+    attempt to connect shows whether both processes run.
+    """
 
     def __str__(self) -> str:
         return f"an earlier link of {self.name} still stands"
 
 
 class Overtaken(Undecided):
-    """The Hello lacks a disk mark that its sender may have made since, and told over another link. A later Hello decides it."""
+    """A reason to refuse a link for now: its first message, the Hello, lacks the sender's last disk mark. The sender may just
+    have made that disk mark after the Hello, so the next attempt to connect decides.
+    """
 
     def __str__(self) -> str:
         return f"a mark of {self.name} has overtaken its Hello"

@@ -500,8 +500,8 @@ class Paxos:
         self._request_epochs(document)
 
     def _request_epochs(self, document: Document) -> None:
-        """Schedules requests for the epochs of nodes that may lack `document`. A voter asks all
-        members, and others the voters.
+        """Schedules a request for its epoch to each node that may still lack `document`. If this node is a voter, it asks any
+        such member. Otherwise it asks only voters.
         """
         self._document_paces.clear()
         self._epochs = {member.id: self._epochs.get(member.id, 0) for member in document.members}

@@ -174,7 +174,7 @@ def can_align(members: Sequence[Member], copies: int) -> bool:
 
 
 def count_of_sets(members: Sequence[Member], copies: int) -> int:
-    """Returns how many sets of owners give each member about PARTNERS partners. Evening out may add one for each member."""
+    """Returns how many sets of owners a table needs so that each member shares slots with about PARTNERS other members."""
     return ceil(len(members) * PARTNERS / (copies * (copies - 1)))
 
 
@@ -343,8 +343,8 @@ class _Planner:
                 self.gaps[slot] = [position for position, node in enumerate(nodes) if node == _GAP]
 
     def fill_from(self, sets: Sequence[tuple[int, ...]], most: Sequence[int]) -> None:
-        """Deals the slots round robin to the `sets` of owners, until their nodes have the loads in
-        `most`. Then fills the rest.
+        """Fills the empty table by giving the slots to the `sets` of owners in rotation. A set drops out when one of its
+        nodes has reached its load in `most`. `_wrap_around` fills the slots that are left.
         """
         loads = self.loads
         counts = [0] * len(sets)
@@ -367,8 +367,10 @@ class _Planner:
         self._wrap_around(self.lists[len(dealt) :], most)
 
     def _wrap_around(self, lists: Sequence[list[int]], most: Sequence[int]) -> None:
-        """Fills empty lists column by column and node by node, up to the loads in `most`. By this rule (McNaughton 1959), each
-        node adds at most one set of owners. A place stays empty if the node whose turn it is does not fit.
+        """Fills empty preference lists: first the first place of every list, then the second, and so on.
+
+        Each node takes consecutive places until it has its load in `most`, and leaves empty those where it does not fit. By
+        this rule (McNaughton 1959), each node adds at most one set of owners.
         """
         places = ((nodes, position) for position in range(self.copies) for nodes in lists)
         for node in sorted(range(len(self.members)), key=lambda node: (self.racks[node], self.hosts[node], node)):

@@ -139,7 +139,9 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
 
     @property
     def groups(self) -> tuple[Replicas, ...]:
-        """Returns the replicas that must each reach a quorum: those of each data centre, or else all together."""
+        """Returns the sets of replicas in each of which a quorum is needed: one set for each data centre if the level asks
+        for that, and otherwise only this object.
+        """
         return self.parts or (self,)
 
     def may_be_needed(self, node: NodeId) -> bool:
@@ -150,7 +152,9 @@ class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
         return sum(part.needed(MAJORITY) for part in self.parts)
 
     def _votes_by_datacenter(self, nodes: Collection[NodeId], reading: bool) -> int:
-        """Counts the votes so that one data centre cannot make up for those that another one lacks."""
+        """Returns the votes of `nodes` for a level that needs answers from particular data centres. The count is capped, so
+        that extra answers from one data centre cannot make up for missing answers from another.
+        """
         if (near := self.near) is not None:
             votes = len(nodes) if reading else self._votes_with_partners(nodes)
             to_meet_each_majority = len(near.owners) - near.needed(MAJORITY) + 1

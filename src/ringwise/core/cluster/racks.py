@@ -26,9 +26,10 @@ class Rack(NamedTuple):
 
 
 def critical_racks(document: Document) -> Counter[Rack]:
-    """Returns the racks whose failure would cost some slots several copies and their majority, with the number of such slots.
+    """Returns the racks that slots cannot do without, each with the number of such slots.
 
-    If the rack's data centre has other racks, only the owners in that data centre count (R10).
+    A slot needs a rack that holds at least two of its copies, and at least half of them. If the rack's data centre has other
+    racks, only the copies in that data centre count (R10).
     """
     critical: Counter[Rack] = Counter()
     if not any(member.rack for member in document.members):

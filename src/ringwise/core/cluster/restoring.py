@@ -120,7 +120,9 @@ def check_restoring(document: Document, changed: Document) -> None:
 
 
 def _fitted(document: Document, rules: BucketRules) -> BucketRules:
-    """Returns a saved bucket's rules with the cluster's N, unless it has an N of its own that the cluster can meet."""
+    """Returns the rules that a bucket of the backup gets in the new cluster. The bucket keeps an N of its own if the cluster
+    has all data centres that this N names. Otherwise it gets the cluster's N.
+    """
     is_possible = isinstance(rules.n, int) or rules.n.keys() <= document.datacenters
     n = rules.n if copies_decided_by(rules.number) and is_possible else document.replicas
     try:

@@ -21,8 +21,8 @@ def runs_of(table: Iterable[object]) -> list[range]:
 
 
 def segments_of(table: Sequence[object]) -> list[range]:
-    """Returns each slot's *segment*, the part of its run that should move together. Long runs are cut at fixed slots, so repeated
-    rebalancing adds at most SEGMENTS_MIN cuts in total.
+    """Returns each slot's *segment*: the adjacent slots that should move together with it. That is the slot's whole run,
+    unless the run is long. Long runs are always cut at the same slots, so that repeated rebalancing adds few cuts.
     """
     longest = max(1, len(table) // SEGMENTS_MIN)
     segments: list[range] = []

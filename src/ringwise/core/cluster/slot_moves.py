@@ -103,7 +103,9 @@ def set_pace(document: Document, keys_per_s: int) -> Document | None:
 
 
 def remove(document: Document, name: str, node: NodeId) -> Document | None:
-    """Removes a member for good. `node` is the id that it had when the operator asked, so a successor of that name is safe."""
+    """Removes the member `name` for good. Raises ChangeRefused if its id is not `node`, the id that the operator saw, so that
+    a new node with the same name is not removed by mistake.
+    """
     if node in document.former_ids:
         return None
     member = _member(document, name)
@@ -306,7 +308,9 @@ def abort(document: Document, down: Container[NodeId] = ()) -> Document:
 
 
 def is_to_plan(document: Document) -> bool:
-    """Returns whether moves should be planned now. That waits for a bootstrapping node, which would miss slots that move."""
+    """Returns whether moves should be planned now: a change awaits its plan, no slot is moving, and no node is bootstrapping.
+    A bootstrapping node would miss the slots that move.
+    """
     return document.unplanned and not (document.table.routes or document.bootstrapping)
 
 
@@ -360,7 +364,7 @@ def gives_up(document: Document, node: NodeId) -> bool:
 
 
 def give_up(document: Document, node: NodeId) -> Document | None:
-    """Takes the vote from `node` in the slots that it gives up. It still gets their writes."""
+    """Ends the vote of `node` in the slots that it leaves because N is being lowered. The node still gets their writes."""
 
     def given_up(route: Route) -> Route:
         return Route(route.lists, SWITCHED) if _leaves_alone(node, route.lists) else route
@@ -369,7 +373,9 @@ def give_up(document: Document, node: NodeId) -> Document | None:
 
 
 def end_giving_up(document: Document, node: NodeId) -> Document | None:
-    """Ends the writes to `node` in the slots that it gives up. The other owners must have all its records of them by now."""
+    """Ends the writes to `node` in the slots that it leaves because N is being lowered. The other owners must already have
+    all records that the node has in these slots.
+    """
     return _next_step(document, partial(_ended, partial(_leaves_alone, node)))
 
 
@@ -386,9 +392,7 @@ def _next_step(document: Document, change: Callable[[Route], Route], *starts: No
 
 
 def depart(document: Document, node: NodeId) -> Document | None:
-    """Ends the membership of a leaving node, which proposes this itself. Returns None while it owns a
-    slot, or any has to move.
-    """
+    """Removes a leaving node from the members. Returns None while the node still owns a slot, or any slot has yet to move."""
     builder = _TableBuilder(document)
     if builder.has_moves or document.unplanned or builder.owns(node):
         return None

@@ -114,8 +114,8 @@ class Topology:
         self._set_sizes: dict[range, Counter[int]] = {}
 
     def set_sizes(self, slots: range) -> Counter[int]:
-        """Counts the `slots` by their set of owners, which is an index into `sets`. The caller must not change the cached
-        result.
+        """Returns how many of the `slots` each set of owners has, by the set's index in `sets`. The caller must not change
+        the result, which is cached.
         """
         if slots not in self._set_sizes:
             self._set_sizes[slots] = Counter(self.owner_set[slots.start : slots.stop])
@@ -168,9 +168,7 @@ class Topology:
         return any(part.is_majority(nodes) for part in scope.groups)
 
     def part(self, replicas: Replicas, datacenter: str) -> Replicas:
-        """Returns `replicas` with votes only for the nodes in `datacenter`. The partners of a move are
-        never in two of them (T7).
-        """
+        """Returns a copy of `replicas` in which only the nodes in `datacenter` have votes. The others still get the writes."""
         here = {node for node in replicas.writers if self.datacenter_of[node] == datacenter}
         return Replicas(
             tuple(node for node in replicas.owners if node in here),

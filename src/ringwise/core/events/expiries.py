@@ -140,8 +140,8 @@ class ExpiryEvents:
         return self._was_away(self._peers.me) or self._reads.may_be_in_step(bucket, key_of(expiry.row_key))
 
     def note_before_change(self, expiry: Expiry, publish: Publish) -> None:
-        """Hands a new expiry to `publish` at once, because a change is about to replace the record by
-        which owners could find it.
+        """Passes an expiry to `publish` at once, unless it is old or already published. A change is about to overwrite the
+        expired record, and no owner could find the expiry afterwards.
         """
         # Other owners have found an older one, unless this node has missed a change that put it off.
         is_recent = expiry.ends_ms > self._restarted_ms - FOUND_WITHIN_MS
@@ -153,7 +153,7 @@ class ExpiryEvents:
     # -- those that are kept
 
     def confirm_later(self, expiry: Expiry) -> None:
-        """Keeps an expiry that this node has to publish if a read confirms it."""
+        """Schedules a read to check an expiry. This node publishes the expiry if the read confirms it."""
         self._kept[self._peers.me][expiry] = self._now.now_ms
         self._timer.after(OWN_DELAY_MS)
 

@@ -20,8 +20,8 @@ class KnownExpiries:
         self._generation_ms = 0  # when the present one began
 
     def begin(self, wall_ms: int) -> None:
-        """Sets the time from which on expiries can be news. Only the first call has an effect. Before `wall_ms`, events were
-        off, or the node was down.
+        """Makes `add` treat all expiries before `wall_ms` as old, because events were off then, or the node was down. Only
+        the first call has an effect.
         """
         if self._old_ms == NEVER:
             self._old_ms = wall_ms - 1

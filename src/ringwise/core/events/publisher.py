@@ -66,11 +66,15 @@ class Announcement(Sink):
         self._publisher.enqueue(self)
 
     def finds_absent(self, key: bytes, record: bytes) -> None:
-        """Notes that the change has found the key absent. If it has expired, that is published first."""
+        """Notes that the change has found the key absent. If the key has expired, its `expired` event is published before the
+        events of the change.
+        """
         self._finds_expiry(key, record, NEVER)
 
     def finds_present(self, key: bytes, record: bytes, wall_ms: int) -> None:
-        """Notes that the change has found the key present. If fields of its hash have expired, that is published first."""
+        """Notes that the change has found the key present. If fields of its hash have expired, their event is published
+        before the events of the change.
+        """
         if expiring_hash(record) is not None:
             self._finds_expiry(key, record, wall_ms)
 
@@ -100,7 +104,7 @@ class Announcement(Sink):
             self.add(key, [EXPIRED])
 
     def goes_elsewhere(self) -> None:
-        """Discards the events, because the node that gets the change publishes its own."""
+        """Discards the events because the change is being forwarded. The node that gets the change publishes them itself."""
         self.events = []
         self._publisher.drop(self)
 

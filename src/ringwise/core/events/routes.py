@@ -260,7 +260,9 @@ class EventRoutes:
 
 
 def _announced(key: bytes, step: Step, announcement: Announcement) -> Step:
-    """Returns a version of `step` that records its events in `announcement`. Commands do that by themselves."""
+    """Returns a copy of `step` that records its key events in `announcement` when it runs. A step of a kind that has no
+    events is returned unchanged.
+    """
     if step.name == COMMANDS:
         return structs.replace(step, announcement=announcement)
     if isinstance(step, StepWithReceipt):

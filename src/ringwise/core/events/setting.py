@@ -20,7 +20,9 @@ def normalized(text: str) -> str | None:
 
 
 def published_by(document: Document | None) -> frozenset[str]:
-    """Returns the letters of the document's setting, or none if they select no event or no channel."""
+    """Returns the letters of `notify-keyspace-events` in the document. The set is empty if nothing would be published,
+    because the letters select no class of events, or no kind of channel.
+    """
     letters = letters_in(document.key_events if document else "")
     channels = {BY_KEY, BY_EVENT}
     return letters if letters & channels and letters - channels else frozenset()

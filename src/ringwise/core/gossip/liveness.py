@@ -114,7 +114,7 @@ class Liveness:
         self._peers.set_dead(self._peers.dead.intersection(members))
 
     def _drain(self) -> None:
-        """Applies the protocol's changes, passes its packets on, and sets the timer for its next work."""
+        """Handles the output of `Membership`: applies the changes of members' states, sends the packets, and sets the timer."""
         membership = self._membership
         if membership.changes:
             changes = membership.changes

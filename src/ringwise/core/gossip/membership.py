@@ -187,7 +187,9 @@ class Membership:
             self._probe(peer, now_ms)
 
     def link_made(self, node: NodeId, now_ms: float) -> None:
-        """Pings a departed or unheard member over its new link, so that the two exchange their states and addresses."""
+        """Pings a member over its new link if it counts as dead or left, or was never heard of. The two nodes thereby learn
+        each other's state and address.
+        """
         peer = self._roster.peers.get(node)
         if peer is not None and (peer.departed or not peer.incarnation) and self._self.state == State.ALIVE:
             self._catch_up(now_ms)
@@ -256,7 +258,7 @@ class Membership:
             self._ping(peer, probe.number)
 
     def _ping(self, peer: Peer, number: int | None = None, *, reliable: bool = False) -> None:
-        """Pings a member, over its link if `reliable`. Only with `number` does the answer count for a probe."""
+        """Pings a member, over its link if `reliable`. If the ping belongs to a probe, `number` is the number of that probe."""
         number = self._probes.next_number() if number is None else number
         self._post(peer, Ping(self._self, self._updates_for(peer), number, peer.node, reliable), reliable)
 

@@ -51,7 +51,9 @@ class Probes:
         return self._number
 
     def begin(self, target: NodeId, timeout_ms: float, interval_ms: float, now_ms: float) -> Probe | None:
-        """Begins a probe, unless the member has one. Its ping times out after `timeout_ms`, and all of it after `interval_ms`."""
+        """Begins and returns a probe of `target`, or returns None if one is under way. The probe has two deadlines: its
+        direct ping times out after `timeout_ms`, and the whole probe after `interval_ms`.
+        """
         if target in self._probes:
             return None
         probe = Probe(target, self.next_number(), now_ms + timeout_ms, now_ms + interval_ms)
@@ -84,7 +86,9 @@ class Probes:
         return relay
 
     def overdue(self, now_ms: float) -> list[Probe]:
-        """Returns the probes whose deadline has passed, and moves each on to its final deadline."""
+        """Returns the probes that have just missed a deadline. A probe has two: it is returned when its direct ping times
+        out, and again when its whole time is up, unless it has ended meanwhile.
+        """
         overdue = [probe for probe in self._probes.values() if probe.due_ms <= now_ms]
         for probe in overdue:
             probe.due_ms = probe.ends_ms

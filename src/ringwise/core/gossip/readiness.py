@@ -109,7 +109,9 @@ class Readiness:
         self.reports[peer] = is_ready, structs.replace(standing, reaches=further)
 
     def update(self) -> None:
-        """Finds out anew whom this node reaches and which faults it has, and advances `stage`. A change discards the reports."""
+        """Recomputes which members this node reaches and which severe conditions it has, and advances the `stage` of its
+        start. If anything has changed, the peers' reports are discarded.
+        """
         topology = self._topology
         self._faults = [each.text for each in self._conditions.all() if each.severe]
         up = [member for member in topology.members if member != self._me and self._is_up(member)]
@@ -146,8 +148,8 @@ class Readiness:
     def _is_cut_off(self) -> bool:
         """Returns whether this node reaches no member of its data centre, although at least two others run there.
 
-        A single other member would be just as isolated. It is enough only while this node is STARTING and reaches nobody at
-        all.
+        With only one other member, either of the two could be at fault. One is enough only while this node is STARTING and
+        reaches nobody at all.
         """
         topology = self._topology
         others = topology.members.keys() - topology.distant - {self._me}

@@ -37,7 +37,9 @@ class Peer(msgspec.Struct):
 
     @property
     def packet_address(self) -> Address:
-        """Returns where packets for this member go. While it uses an old incarnation, that is the address in its last packet."""
+        """Returns the address to which packets for this member are sent. That is its known address, unless its last packet
+        had an outdated incarnation: then it is the address in that packet.
+        """
         return self.outdated_address or self.address
 
     @property

@@ -48,9 +48,9 @@ def samples_of(
     roots: Mapping[int, int],
     owner_set: Sequence[int],
 ) -> dict[int, Sample]:
-    """Adds up one bucket's figures by slot into a sample for each set of owners that has records.
+    """Returns this node's sample of one bucket for each set of owners that has records, by summing the figures of its slots.
 
-    `packed` has the counts of records, keys and bytes as bit fields. `roots` may be empty for a `memory` bucket.
+    `packed` has each slot's counts of records, keys and bytes as bit fields. `roots` may be empty for a `memory` bucket.
     """
     expired_keys, bytes_of_expired, hashes = (_by_set(each, owner_set) for each in (expired, expired_bytes, roots))
     return {

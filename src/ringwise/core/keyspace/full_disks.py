@@ -41,7 +41,9 @@ class Space(NamedTuple):
         return LOW_SHARE * (self.stored_bytes + self.reserve_bytes)
 
     def level(self, before: int) -> int:
-        """Returns the disk's level. One that was FULL `before` stays so until somewhat more than the reserve is free."""
+        """Returns how full the disk is: FULL, LOW or AMPLE. A disk that was FULL `before` stays FULL until somewhat more than
+        the reserve is free.
+        """
         if self.room_bytes < (RESUME_SHARE * self.reserve_bytes if before == FULL else 0):
             return FULL
         return LOW if self.room_bytes < self.ample_bytes else AMPLE
@@ -83,8 +85,8 @@ class FullDisks:
         )
 
     def measured(self, volume: bytes, own: Space, can_free: bool = False) -> None:
-        """Takes a new measurement of the file system `volume`, and reports its level. The level is AMPLE while any member on it
-        `can_free` the data of emptied buckets (S13).
+        """Records a new measurement of this node's file system `volume`, and tells other members how full it is. It counts as
+        AMPLE while any member on it `can_free` space by erasing the data of emptied buckets (S13).
         """
         self._volume = volume
         self.space = self.with_neighbours(own)

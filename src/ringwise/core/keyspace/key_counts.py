@@ -253,7 +253,7 @@ class _Count:
                 return
 
     def counted_slots(self) -> dict[range, int]:
-        """Returns, for each range of slots that is counted, on how many of them an owner has reported."""
+        """Returns, for the range of slots of each counted bucket, the number of slots for which some owner has reported."""
         census = self.census
         return {
             slots: len(slots)

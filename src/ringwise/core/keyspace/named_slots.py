@@ -77,7 +77,9 @@ class NamedSlots:
     """The slots that were *named* for this node: a client has got a map with this node as their primary."""
 
     def __init__(self, peers: Peers, topology: Topology, compute: Callable[..., None]) -> None:
-        """`compute` runs a function in a worker, and then calls back with its exception or None."""
+        """Begins with no named slots, until `start` loads the saved ones. `compute` runs a function in a worker, and then
+        calls back with the function's exception or None.
+        """
         self._peers = peers
         self._topology = topology
         self._compute = compute
@@ -194,7 +196,7 @@ class NamedSlots:
         return self._own[1]
 
     def _tell(self) -> None:
-        """Sends each member the slots that it has not been told yet. They stay queued while it has no link."""
+        """Sends each member the slots that were named for it since the last message. They stay queued while it has no link."""
         peers = self._peers
         topology = self._topology
         for member in list(self._untold):

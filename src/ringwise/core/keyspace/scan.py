@@ -266,7 +266,9 @@ class _PageReader:
         return Page(self._next_cursor(), self._found)
 
     def _next_batch(self, count: int) -> tuple[Names, list[bytes]]:
-        """Takes the next names, of which at most `count` need a read. Returns them, and the keys to read."""
+        """Removes the next listed keys from those still to do, up to the `count`-th key that needs a read. Returns all
+        removed keys, and separately those that need a read.
+        """
         names = self._unread
         alive = self._alive
         unjudged = list(islice((at for at, (_, key) in enumerate(names) if key not in alive), count))

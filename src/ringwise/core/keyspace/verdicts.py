@@ -34,8 +34,8 @@ ByOwner: TypeAlias = dict[NodeId, dict[bytes, bytes]]  # verdicts, by owner and 
 def verdict_on(wall_ms: int, record: bytes | None) -> bytes:
     """Returns an owner's verdict on a record: alive or dead, with the record's checksum. Without a record, it returns b"".
 
-    The verdict is "unjudged" for an unreadable (None) or partial record, and for a large collection. So it is for a
-    linearizable key that is not deleted, because the owners must agree on whether that has expired (V10).
+    The verdict is "unjudged", so the key has to be read, if the record is unreadable (None), partial, or a large collection.
+    The same holds for a linearizable key that is not deleted, because its owners must agree on whether it has expired (V10).
     """
     if not record:
         return _UNJUDGED if record is None else b""

@@ -44,7 +44,9 @@ class Vote(NamedTuple):
 
     @classmethod
     def of(cls, own: Reading, others: list[Reading], voters: int, limit_ms: float) -> Vote:
-        """Returns the vote in which clocks agree unless they certainly differ by more than `limit_ms`."""
+        """Sorts the `others` into clocks that are behind this machine's `own` clock, agree with it, or are ahead of it. A
+        clock agrees unless it certainly differs by more than `limit_ms`.
+        """
         vote = cls(voters, [], [own], [])
         for each in others:
             side = vote.behind if each.offset_ms < own.offset_ms else vote.ahead
@@ -67,7 +69,7 @@ class Vote(NamedTuple):
 
     @property
     def middle_ms(self) -> float:
-        """Returns the offset of the middle clock, or of the slower of the two in the middle."""
+        """Returns the offset of the median clock. With an even number of clocks, that is the slower of the middle two."""
         return median_low([*self.behind, *self.agreeing, *self.ahead]).offset_ms
 
 

@@ -130,7 +130,9 @@ class CopyGuard:
 
     @property
     def is_starting(self) -> bool:
-        """Returns whether this node still dials the members for the first time, is doubted, or reconnects after a doubt."""
+        """Returns whether this node is not yet cleared to serve: it is dialling the members for the first time, a peer is
+        checking for a second process with its id, or it is reconnecting after such a check.
+        """
         return self._is_dialing or self.is_doubted or bool(self._relinking)
 
     def set_dialing(self, is_dialing: bool) -> None:
@@ -364,8 +366,8 @@ class CopyGuard:
                 link.abort()
 
     def _expire(self) -> float:
-        """Breaks the links of silent processes, and ends the doubts and conditions that have lapsed.
-        Returns the next deadline.
+        """Handles the timeouts, and returns the next deadline. It breaks the links of processes that have not answered, stops
+        waiting for peers that suspect this node of being a copy, and clears old warnings about copies.
         """
         now_ms = self._peers.now.now_ms
         members = self._topology.members

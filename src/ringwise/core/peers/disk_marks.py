@@ -56,7 +56,9 @@ class DiskMarks:
     """This node's disk marks and those of its peers. They are *in force* after `start`, once the format allows them (T6)."""
 
     def __init__(self, peers: Peers, topology: Topology, conditions: Conditions, compute: Callable[..., None]) -> None:
-        """`compute` runs a function in a worker, and then calls back with its exception or None."""
+        """Prepares the disk marks, but makes none before `start`. `compute` runs a function in a worker, and then calls back
+        with the function's exception or None.
+        """
         self._may_begin = False  # The node has tried all members, and none of them doubts it.
         self._peers = peers
         self._topology = topology
@@ -133,7 +135,7 @@ class DiskMarks:
         self._changed.notify()
 
     def ask(self, link: Link) -> int:
-        """Tells a peer this node's last disk mark, and returns the number that its reply will repeat."""
+        """Sends a peer this node's last disk mark. Returns the number of that message, which the peer's reply will repeat."""
         self._number += 1
         disk_mark = self._saved.last if self._witnesses else NO_DISK_MARK
         awaited = (self._first, *(each.counter for each in self._waiters.values()))
@@ -257,7 +259,9 @@ class DiskMarks:
             self._compute(partial(self._file.save, lineage), partial(self._finish_save, lineage, witnesses))
 
     def _finish_save(self, lineage: Lineage, witnesses: list[Link], error: BaseException | None) -> None:
-        """After a save, lets the new disk mark be told, and answers the peers that wait. After an OSError, sets a condition."""
+        """Handles the end of a save: the new disk mark may now be sent, and peers that waited for the save get their answer.
+        If the save failed with an OSError, it warns the operator by a status condition instead.
+        """
         self._is_saving = False
         self._changed.notify()
         if isinstance(error, OSError):

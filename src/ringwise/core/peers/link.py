@@ -56,7 +56,9 @@ class Request:
 
     @property
     def origin_id(self) -> int:
-        """Returns the id with which the request's work began. Tombstone collection waits for all work up to some id (V8)."""
+        """Returns the id of the work that this request is part of, such as its batch, or else the request's own id. Tombstone
+        collection waits for all work up to some id (V8).
+        """
         return self.id
 
     @property

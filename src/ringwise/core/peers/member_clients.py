@@ -24,7 +24,9 @@ class MemberClients:
         self._answer: Callable[[Connections], tuple[int, str]] = lambda _: (0, "")
 
     def serve(self, answer: Callable[[Connections], tuple[int, str]]) -> None:
-        """Sets the function that gives other members the number of matching connections, and their lines of CLIENT LIST."""
+        """Sets the function that answers other members' questions. It gets a filter, and returns the number of this node's
+        matching connections, and their lines of CLIENT LIST.
+        """
         self._answer = answer
 
     def receive(self, link: Link, message: AskClients) -> None:

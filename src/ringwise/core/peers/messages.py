@@ -135,9 +135,8 @@ class SyncedWrite(Write, frozen=True, tag=114):
 
 
 class SpareWrite(Write, frozen=True, tag=115):
-    """A write of linearizable keys for an owner that the majority does not need.
-
-    The owner answers before its sync, so its answer is no vote.
+    """A write of linearizable keys, sent to an owner that is not needed for the majority. That owner answers before the write
+    is on its disk, so its answer does not count as a vote.
     """
 
 
@@ -239,7 +238,9 @@ class Forward(_Request, frozen=True, tag=6):
 
 
 class StillWaiting(_Message, frozen=True, tag=210):
-    """Updates for how long the sender waits for an unanswered Forward, and which of its operations are abandoned (R22)."""
+    """Tells the receiver of an unanswered `Forward` how much longer the sender will wait, and which of the operations their
+    clients may have given up (R22).
+    """
 
     id: int
     wall_ms: int
@@ -289,7 +290,7 @@ class Piece(Answer, frozen=True, tag=81):
 
 
 class Scan(_Request, frozen=True, tag=8):
-    """Asks for the names of about `limit` keys with start <= position < end. A position is a slot and a hash48."""
+    """Asks an owner for the names of about `limit` keys of a bucket, with start <= position < end."""
 
     bucket: bytes  # number and incarnation
     start: int
@@ -373,7 +374,9 @@ class GetDigests(_Request, frozen=True, tag=12):
 
 
 class DigestsReply(Answer, frozen=True, tag=13):
-    """The keys that a replica has in the range up to `end`, in no order. `digests` has their digests in one string."""
+    """Answers `GetDigests` with the row keys that the replica has below the position `end`, in no order. `digests` has the
+    digests of their records, concatenated.
+    """
 
     end: int
     row_keys: list[bytes]
@@ -461,7 +464,7 @@ class Time(_Message, frozen=True, tag=23):
 
 
 class KeyEvent(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Tells the node of a subscriber how to deliver a key event once (R13)."""
+    """Accompanies a published key event, with what the subscriber's node needs to deliver the event only once (R13)."""
 
     primaries: list[NodeId]  # only these deliver it on their cluster ports
     expiry_ms: int = 0  # of an `expired`. With the key, it names the event
@@ -487,7 +490,9 @@ class FeedBatch(msgspec.Struct, array_like=True, frozen=True):
 
 
 class FeedFrame(_Message, frozen=True, tag=50):
-    """Carries changes of subscriptions and published messages, and acknowledges the receiver's (core/pubsub/feed.py)."""
+    """Carries the sender's published messages and changes of subscriptions to a peer, and acknowledges those that the peer
+    has sent (core/pubsub/feed.py).
+    """
 
     session: int
     run: int  # when the sender started
@@ -545,7 +550,7 @@ class Standing(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ReadyProbe(_Message, frozen=True, tag=51):
-    """Asks whether clients should use the receiver. The answer has `ready` (R15, R16)."""
+    """Asks whether the receiver is ready to serve clients. The answer is a `ReadyProbe` with `ready` set (R15, R16)."""
 
     ready: bool | None = None
     standing: Standing | None = None  # in an answer
@@ -582,13 +587,17 @@ class QuiesceReply(Answer, frozen=True, tag=18):
 
 
 class QuiesceWithout(_Request, frozen=True, tag=140):
-    """Asks a member to answer when its present operations have ended. Hints for the absent members may stay (V12)."""
+    """Asks a member to answer when its present operations have ended, as `Quiesce` does, while the `absent` members are down.
+    The member need not deliver its hints for them first (V12).
+    """
 
     absent: list[NodeId]
 
 
 class LastContact(Answer, frozen=True, tag=141):
-    """Answers `QuiesceWithout`. It has the member's stamp and next actor from when it last sent a frame to an absent member."""
+    """Answers `QuiesceWithout`: the member's operations have ended. It also says when the member last sent a frame to an
+    absent member, by the stamp and the next actor that it had then.
+    """
 
     stamp: int
     next_actor: bytes
@@ -631,7 +640,7 @@ class FetchReply(Answer, frozen=True, tag=22):
 
 
 class StageChunk(_Request, frozen=True, tag=85):
-    """The next chunk of a large copy, for an owner of its target (V11)."""
+    """Carries the next chunk of a large copy to an owner of the key under which the copy will be stored (V11)."""
 
     slot: int
     row_key: bytes
@@ -655,7 +664,9 @@ class AmendStaged(_Request, frozen=True, tag=230):
 
 
 class FindStaged(_Request, frozen=True, tag=86):
-    """Asks whether an owner has the state that a stub stands for, or its body. If not, it refuses with LACKING."""
+    """Asks whether an owner already has the large value that `stub` describes, as a record or as a staged body. If not, the
+    owner refuses with LACKING.
+    """
 
     slot: int
     row_key: bytes
@@ -696,7 +707,9 @@ class Granted(_Message, frozen=True, tag=31):
 
 
 class ConfirmLease(_Message, frozen=True, tag=90):
-    """Renews the sender's lease of a key, and asks whether its write was the only one (R11)."""
+    """Asks an owner to renew the sender's lease of a key, and to confirm that no other update of the key can succeed without
+    seeing the sender's write (R11).
+    """
 
     id: int
     slot: int
@@ -725,7 +738,7 @@ class BarrierReply(_Message, frozen=True, tag=112):
 
 
 class Wanted(_Message, frozen=True, tag=92):
-    """Another node waits for a lease that the receiver keeps (R12)."""
+    """Tells a node that keeps the lease `name` that another node is waiting for this lease (R12)."""
 
     name: bytes
 
@@ -761,9 +774,9 @@ class AcceptStep(_AboutStep, frozen=True, tag=94):
 
 
 class AcceptSteps(_Request, frozen=True, tag=97):
-    """Asks an owner to accept one change for each of several groups, either all or none.
+    """The Paxos accept for several groups at once: the owner accepts one change for each group, or none at all.
 
-    Its acceptance makes the changes chosen, so it also applies them as a `Write` with this id. If a change decides a
+    This owner's vote completes the majority, so it also applies the changes, as a `Write` with this id. If a change decides a
     two-phase commit, the changes of the committed intents may follow it in the chunk (R17).
     """
 
@@ -805,8 +818,11 @@ class BulkGroup(msgspec.Struct, array_like=True, gc=False):
 
 
 class LockGroups(_Request, frozen=True, tag=102):
-    """The receiver checks all these groups, locks them and accepts their intents, or does nothing (R17). It never queues them.
-    In its StepVote, `differing` has the ordinals of those that are in use, or have other records."""
+    """Asks an owner to lock these groups and to accept their intents, either all at once or none (R17).
+
+    The owner does not wait for a group. If any is in use, or its records differ from the sender's, the owner's `StepVote`
+    names that group in `differing`.
+    """
 
     stamp: int
     ballot: bytes  # which the sender has promised for them
@@ -909,7 +925,7 @@ class BusySlots(_Message, frozen=True, tag=110):
 
 
 class KeyCounts(_Message, frozen=True, tag=75):
-    """Asks an owner to count its keys, or answers (core/keyspace/key_counts.py)."""
+    """Asks an owner to count its keys, or carries the owner's counts back (core/keyspace/key_counts.py)."""
 
     buckets: dict[int, tuple[int, int, int]] | None = None  # None in a question, and empty in an answer
     id: int = 0
@@ -926,7 +942,9 @@ class KeyCounts(_Message, frozen=True, tag=75):
 
 
 class BackupStage(_Message, frozen=True, tag=76):
-    """Is ignored. A node of 0.9.0 sends it if its snapshot begins too late, and an unknown tag would end the link (T6)."""
+    """An obsolete message, which the receiver ignores. A node of 0.9.0 sends it if its snapshot begins too late, and a
+    message of an unknown type would end the link (T6).
+    """
 
     backup: str
     stage: int | None = None
@@ -978,7 +996,9 @@ class TakeLock(_Message, frozen=True, tag=150):
 
 
 class LockStands(_Message, frozen=True, tag=151):
-    """Answers a TakeLock. If the lock is queued, another message with the id 0 follows when it is held."""
+    """Answers a `TakeLock`, and says whether the lock still waits in the owner's queue. If not, it is held, or it had lapsed
+    before a renewal. For a queued lock, another message with the id 0 follows once the lock is held.
+    """
 
     id: int
     decision: bytes
@@ -1002,7 +1022,9 @@ class BucketFull(_Message, frozen=True, tag=124):
 
 
 class EvictedUpto(_Message, frozen=True, tag=271):
-    """Has an upper bound for the stamps of the evicted records of each `memory` bucket (core/local/eviction_marks.py)."""
+    """Tells a peer, for each `memory` bucket, the greatest stamp that an evicted record may have had
+    (core/local/eviction_marks.py).
+    """
 
     epoch: int
     marks: dict[bytes, int]  # by the prefix of the bucket's row keys

@@ -19,7 +19,9 @@ OWNER_IS_UP = 14  # it reaches an owner whose place it should take, so it is no 
 
 
 def refuse_epoch(epoch: int, own: int) -> int:
-    """Returns why a node at the epoch `own` refuses a request that needs the same topology, or 0 if it has that (T5)."""
+    """Returns the code with which a node at the epoch `own` refuses a request that was made at `epoch`: BEHIND if the
+    request's epoch is newer, STALE if it is older, and 0 if the two are equal (T5).
+    """
     if epoch == own:
         return 0
     return BEHIND if epoch > own else STALE

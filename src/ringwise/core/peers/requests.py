@@ -209,11 +209,10 @@ class Peers:
                 self._queues.discard(peer)
 
     def _has_turn(self, peer: NodeId, request: Request, frame: Frame) -> bool:
-        """Returns whether a queued request may be sent now. Only a huge request to a peer in this data centre may have to
-        wait.
+        """Returns whether a queued request may be sent now. Only huge requests within this data centre are held back, so that
+        one at a time is under way.
 
-        It waits for the answer to the previous huge request, for at most WAIT_SHARE of a request timeout, and then takes its
-        place.
+        Such a request waits until the previous huge request is answered, but at most for WAIT_SHARE of a request timeout.
         """
         if len(frame) < HUGE_BYTES or peer in self._distant:
             return True

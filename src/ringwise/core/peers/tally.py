@@ -19,7 +19,7 @@ from ringwise.core.peers.messages import NodeId
 
 
 class Tally(Struct, eq=False):
-    """The answers for each ordinal of a batch. A node's answer has the same vote for all ordinals."""
+    """Counts the owners' answers for each operation of a batch, and tells when an operation has reached its quorum."""
 
     _sets: Sequence[Replicas]  # of each ordinal
     need: int

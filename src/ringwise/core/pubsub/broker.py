@@ -209,8 +209,8 @@ class Broker:
     def deliver(
         self, topic: bytes, channel: bytes, message: bytes, published_ms: float = inf, on_all_ports: bool = True
     ) -> None:
-        """Pushes a message to those who subscribed by `published_ms`. Those on the cluster port get it
-        only with `on_all_ports`.
+        """Pushes a message to this node's subscribers of `topic` that had subscribed by `published_ms`. Clients on the
+        cluster port get the message only with `on_all_ports`.
         """
         parts = [_KINDS[topic[:1]], *([topic[1:]] if topic.startswith(PATTERN) else []), channel, message]
         encoded: dict[int, bytes] = {}
@@ -246,7 +246,9 @@ class Broker:
         self._note(self._feeds.values())
 
     def hold(self, is_held: bool) -> None:
-        """Suspends or resumes sending and confirming, while key events are being switched on (core/events/audience.py)."""
+        """Suspends or resumes the sending of feeds and the confirming of subscriptions. Both wait while key events are being
+        switched on (core/events/audience.py).
+        """
         if self._is_held and not is_held:
             self._peers.turn.asked |= turn_end.MESSAGES
             self._is_held = False

@@ -125,14 +125,18 @@ class Feed:
         self.added = len(other._queue)
 
     def doubt(self) -> None:
-        """Asks the peer for its subscriptions, which it may have confirmed without this node. Messages wait for the answer."""
+        """Asks the peer for its subscriptions again, because it may have new ones that this node has missed. Published
+        messages stay queued until the answer comes.
+        """
         self._resend_ms = self._now.now_ms
         if self._peer_run:
             self._asked += 1
             self._has_news = True
 
     def resume(self) -> None:
-        """After a pause of this process, restarts the wait for an acknowledgement, and doubts the peer's subscriptions."""
+        """After a pause of this process, restarts the wait for an acknowledgement, and asks for the peer's subscriptions
+        again.
+        """
         if self._waits_since_ms < inf and not self.is_silent:
             self._waits_since_ms = self._now.now_ms
         self.doubt()
@@ -148,7 +152,9 @@ class Feed:
         return min(due_ms, self._now.now_ms + RESEND_MS) if self._owes_frame else due_ms
 
     def handle_timer(self, timeout_ms: float) -> bool:
-        """Drops old messages, notes a silence, and schedules resending. Returns whether the feed has something to send."""
+        """Drops queued messages that are too old, marks the peer as silent if it has owed an acknowledgement for
+        `timeout_ms`, and schedules resending. Returns whether the feed has something to send.
+        """
         now_ms = self._now.now_ms
         while self._queue and self._queue[0].at_ms < now_ms - KEPT_MS:
             self._take()
@@ -165,8 +171,8 @@ class Feed:
     # -- receiving
 
     def receive(self, frame: FeedFrame, deliver: Callable[[Published, float], None]) -> None:
-        """Takes the acknowledgement in a frame, and its batch if that is the next. `deliver` gets each
-        message and its wait in ms.
+        """Processes a frame from the peer: its acknowledgement, and its batch if that is the next in order. It calls
+        `deliver` with each message of the batch, and the milliseconds for which the message was queued at the peer.
         """
         if not self._join(frame):
             return

@@ -29,7 +29,7 @@ class Exclude(Protocol):
 
 
 def mutex_name(group: bytes) -> bytes:
-    """Returns the name of a group's mutex. The braces tell it from the group's lease, also in a grouped bucket."""
+    """Returns the name of a group's mutex: the group's name in braces, so that it differs from the name of the group's lease."""
     return b"{%b}" % group
 
 
