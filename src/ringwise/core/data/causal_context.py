@@ -163,7 +163,7 @@ class DotSet:
                 self.cloud.add((actor, counter))
 
     def remove(self, dots: Iterable[Dot]) -> None:
-        """Removes dots. One from the vector leaves a gap, so the later dots of its actor move into the cloud."""
+        """Removes dots from the set. If a dot was in the vector, the later dots of its actor move into the cloud."""
         for actor, counter in dots:
             reached = self.vector.get(actor, 0)
             self.cloud.discard((actor, counter))

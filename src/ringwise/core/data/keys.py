@@ -106,7 +106,9 @@ def key_of(row_key: bytes) -> bytes:
 
 
 def extra_room_of(row_key: bytes) -> int:
-    """Returns how many extra places a key longer than USUAL_KEY_BYTES takes in a queue that is limited by its number of keys."""
+    """Returns how many additional keys a long key counts as, in a queue that is limited by its number of keys. The result is
+    0 up to USUAL_KEY_BYTES, and 1 more for each further such length.
+    """
     return max(0, len(row_key) - KEY_AT - 1) // USUAL_KEY_BYTES
 
 

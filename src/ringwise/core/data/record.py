@@ -151,7 +151,9 @@ class Delta(msgspec.Struct, array_like=True, frozen=True):
     repeated: list[Dot] = []  # siblings that are sent again, without the versions that they covered
 
     def changes(self) -> list[Dot]:
-        """Returns the dots of the changes whose effects are all in this delta, which excludes the `repeated` versions."""
+        """Returns the dots of the writes that this delta carries completely. Versions that it only sends again (`repeated`)
+        are left out.
+        """
         alive = [(each.actor, each.counter) for each in self.siblings]
         return [*self.overwritten, *([dot for dot in alive if dot not in self.repeated] if self.repeated else alive)]
 
@@ -207,7 +209,7 @@ class LargeRegister(Indexed):
 
 
 def with_collection(head: bytes, collection: Indexed) -> LargeRegister:
-    """Returns the register that consists of the bytes `head`, followed by a large state."""
+    """Returns a `LargeRegister` made of `head`, the register's bytes before its state, and the large state `collection`."""
     record = LargeRegister(head)
     record.collection = collection
     record.encoded_size = len(head) + collection.encoded_size
@@ -216,9 +218,8 @@ def with_collection(head: bytes, collection: Indexed) -> LargeRegister:
 
 
 def with_indexed_state(register: bytes, state: Indexed) -> bytes:
-    """Returns a register (merging/register.py) with its encoded state replaced by `state`, the same state split into pages.
-
-    A register that also keeps an earlier state, its base, is returned unchanged.
+    """Converts the bytes of a register (merging/register.py) to a `LargeRegister`, given its `state` already split into
+    pages. A register that also keeps the key's earlier state is returned unchanged.
     """
     return register if any(register[_BASE_LENGTH]) else with_collection(register[:REGISTER_BASE_AT], state)
 
@@ -534,7 +535,7 @@ def paged_checksum(head: bytes, value_bytes: int, pages_hash: int) -> bytes:
 
 
 def with_value(head: Record, value: bytes) -> Record:
-    """Returns the state of a paged string, from `head`, which is that state with an empty value."""
+    """Returns the complete decoded state of a paged string, by putting `value` into `head`, the state without its value."""
     siblings = [each if each.content_type[:1] == "\0" else structs.replace(each, value=value) for each in head.siblings]
     return structs.replace(head, siblings=siblings)
 

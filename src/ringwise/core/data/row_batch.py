@@ -68,8 +68,10 @@ class BatchMaker:
     """
 
     def __init__(self, runs: Iterator[Run], large_bytes: int | None = None) -> None:
-        """Prepares to send the rows in `runs`. Pass `large_bytes` if the receiver can read single records by their keys. It
-        then gets only the checksum of a record that is larger, is costly to encode, or has an unreadable page.
+        """Prepares to send the rows in `runs`.
+
+        With `large_bytes`, only the checksum is sent for a record that exceeds this size, is costly to encode, or has an
+        unreadable page. The receiver then has to fetch that record by its key.
         """
         self.is_done = False
         self._pieces = _pieces_of(runs, large_bytes)
@@ -123,7 +125,9 @@ def _slots_in(run: Run) -> Iterator[bytes]:
 
 
 def _pieces_of(runs: Iterator[Run], large_bytes: int | None) -> Iterator[Run | Pages]:
-    """Yields the runs as they are sent. The pages of a large collection come before the run that has its key."""
+    """Yields the runs with their records encoded for sending. A run is split at each large collection, whose `Pages` are
+    yielded before its head.
+    """
     for run in runs:
         records = list(map(_record_in, run))
         is_small = large_bytes is None or max(map(len, records), default=0) <= large_bytes

@@ -40,10 +40,11 @@ class Amendment(Struct, array_like=True, frozen=True):
 
 
 def can_amend(earlier: Source, source: Source) -> bool:
-    """Returns whether a copy of `earlier` can be brought to the state `source` by sending only the members that differ.
+    """Returns whether a staged copy of the state `earlier` can be updated to the state `source` by sending only the members
+    that differ.
 
-    That is not so if the collection was replaced meanwhile, or has another type or `Source.cut`: equal rows could then show
-    different values.
+    It cannot if the collection was replaced meanwhile, has another type, or has another time before which increments no
+    longer count (`Source.cut`).
     """
     state = as_indexed(source.record)
     is_continued = state is not None and state.totals.oldest_stamp <= max_stamp(earlier.record)
@@ -79,7 +80,9 @@ def amend(
 
 
 def amended(body: Growing, actor: bytes, amendment: Amendment) -> Growing:
-    """Returns a staged body after an amendment whose new versions `actor` has written. Raises PageUnreadable."""
+    """Applies an amendment to a staged body, and returns the new body. `actor` is the actor of the amendment's versions.
+    Raises PageUnreadable.
+    """
     rows, removed, derived = body.trees
     new = {key[rows.hash_bytes :]: row for key, row in amendment.rows.items()}
     rows, old = rows.with_rows(new)

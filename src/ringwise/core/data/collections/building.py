@@ -46,7 +46,9 @@ Batch: TypeAlias = list[NewVersion]  # It has all versions of its rows, and thos
 
 
 class Source(ABC):
-    """One state of a collection that is being copied to another key. Its rows keep their keys, so nothing has to be sorted."""
+    """The collection that is being copied to another key, as it was at one moment. The copy's rows get the same keys in the
+    tree as the source's, so nothing has to be sorted.
+    """
 
     flags = 0  # of each new version
     derived: Tree | None = None  # the source's derived tree, if the copy can take it unchanged
@@ -119,7 +121,9 @@ class CollectionChunk(Struct, array_like=True, frozen=True):
         return self.totals is not None
 
     def leaves(self) -> list[Leaf]:
-        """Returns the entries as new leaves, which have the sizes of the sender's if the chunk has `shapes`."""
+        """Returns the chunk's entries as B+tree leaves. If the sender has described its leaves in `shapes`, the entries are
+        divided in the same way.
+        """
         if not self.shapes:
             return divided(leaf_of(self.keys, self.values))
         leaves = []
@@ -169,7 +173,9 @@ def build(content: Content, actor: bytes, stamp: int, bytes_max: int) -> Buildin
 
 
 def new_rows(batch: Batch, actor: bytes, first: int, stamp: int, flags: int) -> dict[bytes, Row]:
-    """Makes the versions of a batch, with counters that ascend from `first`, and returns them by the keys of their rows."""
+    """Makes a version from each (tree key, content type, value) in `batch`, and returns the versions grouped by tree key.
+    Their counters ascend from `first`.
+    """
     keys, content_types, values = (list(map(itemgetter(at), batch)) for at in range(3))
     heads = repeat(actor), count(first), repeat(stamp), repeat(0), repeat(flags)
     versions = list(map(Sibling, *heads, content_types, repeat(False), values))

@@ -76,7 +76,9 @@ Join: TypeAlias = Callable[[Record, Record], Record]  # `versions.merge_states`,
 
 
 class Covered(Context, frozen=True):
-    """The context of a write that replaces exactly some versions, and not the earlier versions of their actors."""
+    """A causal context that lists exactly the versions that a write replaces, and the members to which they belong. Unlike a
+    client's context, it does not imply the earlier writes of the same actors.
+    """
 
     names: tuple[bytes, ...] = ()  # the members that they belong to
 
@@ -126,10 +128,11 @@ def after_delta(state: IndexedCollection, delta: Delta, generic: Join, encoded_d
 
 
 def after_own_delta(state: IndexedCollection, base: bytes, record: bytes) -> IndexedCollection | None:
-    """Applies a delta that a peer has made from exactly `state`. `base` and `record` come from `collection_sync.as_sent`.
+    """Applies a peer's delta `record` to `state` and returns the new state, as a fast path that avoids a merge.
 
-    Returns None if the caller has to merge: `record` is no such delta or is long or damaged, `state` lacks earlier changes,
-    `with_delta` gives up, or the result has a value, a tombstone or a second type that could hide a write (V5).
+    Returns None, so that the caller merges, in these cases: the delta was not made from exactly `state` (`base` tells), or is
+    long or damaged; `state` lacks earlier changes; `with_delta` returns None; or the result also has a value, a tombstone or
+    a second type, which could hide the write (V5).
     """
     # hot path
     if base != state[CHECKSUM] + b"\1" or record[_FORM] != _DELTA_FORM or len(record) > deltas.LONG_BYTES:
@@ -210,8 +213,8 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
 def _bodies_after(
     state: IndexedCollection, names: Sequence[bytes], added: Sequence[Sibling], covered: Set[Dot]
 ) -> list[IndexedCollection]:
-    """Applies a write to a key with several types, and returns the bodies that still have members. The types of the members
-    `names`, which lose the versions `covered`, are not known. So each body is searched for them.
+    """Applies a write to a key with several types, and returns the new body (bodies.py) of each type that still has members.
+    The write adds the versions `added`, and removes the versions `covered` from the members `names`, whatever their type.
     """
     bodies = {body.content_type: body for body in bodies_of(state)}
     after = []
@@ -315,9 +318,11 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
 
 
 def _next_in_order(before: Progress, delta: Delta) -> _News | None:
-    """Returns the effects (`_News`) of a delta on a state with the progress `before`, or None if the delta is out of order.
+    """Returns what a delta does to a state with the progress `before`: the new progress, the dots of the changes, the
+    versions to add, and the dots to remove.
 
-    A delta is in order if each change has the next counter of its actor, and replaces only versions that the state has seen.
+    This fast path returns None unless the state has no gaps, and the delta adds versions, continues each actor's counter
+    without a gap, and replaces only versions that the state has seen.
     """
     # hot path
     if before.cloud or before.missing or delta.repeated or not delta.siblings:
@@ -351,9 +356,8 @@ def _in_any_order(state: IndexedCollection, delta: Delta) -> _News:
 
 
 def _collides(state: IndexedCollection, version: Sibling) -> bool:
-    """Returns whether the collection has another version with the same dot. The caller then keeps both.
-
-    That counts as the alarm `dot_collision`, unless the actor is a session, whose retried increment two nodes may rightly write.
+    """Returns whether the collection already has a different version with the dot of `version`. If so, it counts the alarm
+    `dot_collision`, except for a client's session, whose retried increment two nodes may rightly write.
     """
     mine = state.versions_beside(version)
     if version in mine or version.dot not in dots_in(mine):
@@ -412,7 +416,9 @@ def _rows_after(
 
 
 def _removed_after(state: IndexedCollection, changed: _Changed) -> Tree:
-    """Returns the collection's tree of removed fields, updated for the `changed` members."""
+    """Returns the tree `state.removed`, which lists the deleted fields that still have versions, updated for the `changed`
+    members.
+    """
     # hot path
     removed = state.removed
     stamps: dict[bytes, bytes | None] = {}
@@ -456,8 +462,10 @@ def _derived_after(state: IndexedCollection, changed: _Changed, totals: Totals) 
 
 
 def _missing_changes(before: Progress, delta: Delta, changes: Collection[Dot]) -> frozenset[Dot]:
-    """Returns the missing changes of a state after a delta that carries `changes` completely. A change becomes missing if the
-    delta mentions its dot for the first time, but lacks its effects.
+    """Returns the dots of the changes that are missing after a state with the progress `before` has applied `delta`.
+
+    The dots in `changes` are no longer missing, because the delta has all their effects. Any other dot becomes missing if the
+    state first learns of it from this delta.
     """
     incomplete = [dot for dot in (*delta.covered, *delta.repeated) if not before.has_seen(dot)]
     if not incomplete and not before.missing:

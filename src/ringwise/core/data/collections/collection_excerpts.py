@@ -34,10 +34,8 @@ SEARCHED_MAX = 32  # fields: about a page
 
 
 def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
-    """Encodes the collection's context, and the versions of the members `names`.
-
-    If it has none of them, or has absent or expiring fields, one existing member is added, which shows the reader the key's
-    type.
+    """Encodes an excerpt with the collection's causal context and the versions of the members `names`. If these members may
+    all be absent, it adds an existing member, so that the reader still sees the key's type.
     """
     versions = state.versions_of(names)
     asked = names
@@ -52,8 +50,10 @@ def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
 
 
 def shows_type(state: IndexedCollection) -> bool:
-    """Returns whether an excerpt shows a reader the key's type for as long as the key exists. It does not if the key has several
-    types, or if a short search finds no field that expires last or never.
+    """Returns whether a reader can tell the key's type from an excerpt of this collection.
+
+    The reader cannot if the key has several types. Nor can it if some fields are removed or expire, and a short search finds
+    no field that lives as long as the key.
     """
     if state.bodies or not all(map(_is_of_any_type, state.others)):
         return False  # the newest member decides which type is shown
@@ -88,11 +88,11 @@ def is_excerpt(record: bytes) -> bool:
 
 
 def with_confirmation(record: bytes, names: Collection[bytes]) -> bytes:
-    """Returns the record to replicate when a client's reply relies on the members `names`, although no write has changed
-    them.
+    """Returns a copy of a large collection with a *confirmation* attached: the present versions of the members `names`, or
+    proof of their absence. Any other record is returned unchanged.
 
-    Their state has to reach a quorum of owners. A large collection therefore gets a *confirmation*, which is only sent: the
-    versions of these members, or proof of their absence. Any other record is returned unchanged.
+    The confirmation is sent to the other owners like a write. A client's reply may rely on members that its command has not
+    changed, and their state has to reach a quorum, too.
     """
     state = as_indexed(record)
     if state is None or not names:

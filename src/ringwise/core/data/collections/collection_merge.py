@@ -118,10 +118,8 @@ def _merge_by_pages(mine: IndexedCollection, theirs: IndexedCollection, generic:
 
 
 def _merge_by_sifting(large: IndexedCollection, small: Record, missing: Collection[Dot], generic: Join) -> bytes:
-    """Merges a small state into a large collection.
-
-    The merge can remove only members that `small` has seen. These are usually very few or nearly all, so only the seen or
-    only the unseen members are decoded.
+    """Merges a small state into a large collection, without decoding all members. The merge can remove only the versions that
+    `small` has seen. So `sift` decodes either these or all the others, whichever are fewer.
     """
     few, are_left = sift(large, Seen.by(small))
     if not are_left:
@@ -139,7 +137,9 @@ def _remains(state: IndexedCollection, unseen: list[Sibling], theirs: Iterable[S
 def _merge_some(
     mine: IndexedCollection, some: list[Sibling], theirs: Record, missing: Collection[Dot], generic: Join
 ) -> bytes:
-    """Merges `theirs` into the large collection `mine`, of whose versions the merge can affect only `some`."""
+    """Merges `theirs` into the large collection `mine`. `some` must list all versions of `mine` that the merge can affect,
+    because no others are examined.
+    """
     before = set(some)
     joined = generic(mine.with_siblings(some), theirs)
     head = StateHead(joined.vector, joined.cloud, sorted(missing), joined.world, joined.partial)
@@ -175,8 +175,8 @@ def after_write_with(state: IndexedCollection, new: list[Sibling], client: DotSe
 
 
 def missing_after(record: bytes, state: IndexedCollection | Record, client: DotSet) -> set[Dot]:
-    """Returns the missing changes of a record after it has merged the context `client`, which may have been read at another
-    node. `state` is the decoded record.
+    """Returns the dots of the changes that a collection is missing after a write with the causal context `client`. The client
+    may have read at another node, and seen changes that have not arrived here. `state` is the decoded `record`.
     """
     if isinstance(state, Record):
         if not deltas.is_delta(record):

@@ -92,8 +92,8 @@ def question(record: bytes, names: Collection[bytes] | None = None) -> bytes:
 
 
 def _is_cold_and_small(state: IndexedCollection) -> bool:
-    """Returns whether the collection can be sent whole, and has no revisions. Its copies then hardly ever differ, so hashing
-    single members would not pay.
+    """Returns whether the collection is small enough to be sent whole, and has no revisions. The owners' copies of such a
+    collection hardly ever differ, so a question about single members would not pay.
     """
     return state.encoded_size <= SENT_WHOLE_MAX and not state.revisions.size
 
@@ -157,10 +157,10 @@ def _changes_for(state: IndexedCollection, reader: Progress) -> bytes | None:
 
 
 def _contradicts(state: IndexedCollection, reader: Progress) -> bool:
-    """Returns whether the reader has exactly the same writes as `state`. The caller knows that the reader has at least these,
-    and that the checksums differ.
+    """Returns whether the reader has exactly the same writes as `state`, although their checksums differ. That happens only
+    if one node has collected removed members (V8).
 
-    That happens only if one node has collected removed members (V8). A repair then merges the complete states.
+    The caller must have checked that the checksums differ, and that the reader has all writes of `state`.
     """
     return state.progress.includes(reader) and not reader.missing and not state.progress.missing
 
@@ -205,14 +205,16 @@ def stub(state: IndexedCollection) -> bytes:
 
 
 def placement_in(stub: bytes) -> tuple[Sequence[Sibling], Progress]:
-    """Returns what an owner needs to place a staged copy (V11): the versions that belong to no member, and the progress."""
+    """Decodes the stub of a large copy (V11), and returns its versions that belong to no member, and its progress. An owner
+    adds these to the members that it has staged, to get the whole record.
+    """
     content = _decode_stub(stub)
     return content.others, Progress.of(content, content.missing)
 
 
 def head_of_change(change: bytes) -> bytes:
-    """Returns the versions and the context of a replicated write as a record. If the write is a stub, a patch or a long
-    string, the record has no members and no value bytes.
+    """Strips the bulky data from a replicated write: a stub, a patch or a paged string becomes a record with the same
+    context, but without members or value bytes. Any other record is returned unchanged.
     """
     if is_stub(change):
         return head_in(change)
@@ -227,10 +229,10 @@ def head_in(stub: bytes) -> bytes:
 
 
 def goes_as_stub(base: bytes, state: IndexedCollection, before: bytes = b"") -> bool:
-    """Returns whether a write of `state` must be sent as a stub, because neither its changes nor the whole state can be sent.
+    """Returns whether the other owners get only a stub for a write that has led to `state`.
 
-    The changes since the checksum `base` may be remembered, or be computed from the record `before`. The whole state is not
-    sent if it exceeds RECORD_BYTES_MAX, or is a copy that the owners have staged.
+    They do if the changes since the checksum `base` are neither remembered nor computed from the earlier record `before`, and
+    the whole state cannot go either: it exceeds RECORD_BYTES_MAX, or is a large copy.
     """
     bridge(before, state)
     return (state.is_placed or state.encoded_size > RECORD_BYTES_MAX) and changes_since(base, state) is None
@@ -301,10 +303,11 @@ def select_members(record: bytes, names: Collection[bytes]) -> bytes:
 
 
 def ready_to_send(base: bytes, record: bytes, before: bytes = b"") -> bytes:
-    """Prepares a written record so that `as_sent` need not read the disk, and returns the prepared record.
+    """Returns a written record with all that `as_sent` needs in memory, so that PageUnreadable is raised now, while the write
+    can still fail.
 
-    The changes since the checksum `base` may be remembered, or be computed from the record `before`. Otherwise the whole
-    collection is encoded now. So PageUnreadable is raised here, where the write can still fail.
+    `base` is the checksum before the write, and `before` the record of that time. If the write cannot go as a delta or a
+    stub, the whole collection is encoded in advance.
     """
     # hot path
     if type(record) is not IndexedCollection:

@@ -63,10 +63,11 @@ def is_first_form(record: bytes) -> bool:
 
 
 def from_first_form(record: bytes, has_base: bool) -> bytes:
-    """Converts a logged delta from the old format of release 0f4377a. Raises one of `UNDECODABLE` if it is damaged.
+    """Converts a logged delta from the format of release 0f4377a to the present one. Raises one of `UNDECODABLE` if it is
+    damaged.
 
-    That format does not say whether a delta has the full effects of the dots that it lists. They count as received if this
-    node has the state from which the delta was made (`has_base`), and otherwise as missing.
+    `has_base` says that this node has the state from which the delta was made. Otherwise the writes that the delta has
+    replaced count as changes that this node may still lack.
     """
     names, vector, cloud, siblings = _first_form_decoder.decode(memoryview(record)[FORM_AT + 1 :])
     if not records.is_intact(record) or sum(last for _, last in vector) > _FIRST_FORM_DOTS_MAX:
@@ -200,9 +201,11 @@ class Revisions(msgspec.Struct, gc=False):
 
 
 def _latest(revisions: list[Revision], size: int, versions_size: int) -> Revisions:
-    """Drops the oldest revisions until there is room for several new ones. The last one stays, and so do very recent ones.
+    """Drops the oldest of `revisions` until the rest take half of their memory limit, and returns the rest. The newest stays
+    in any case, and very recent ones may stay.
 
-    `size` is the memory of the list, and `versions_size` the size of the collection, both in bytes.
+    `size` is the memory of the list, and `versions_size` the size of the collection, on which the limit depends. Both are
+    bytes.
     """
     size_max = min(max(versions_size // REVISIONS_SHARE, REVISIONS_BYTES_MIN), REVISIONS_BYTES_MAX)
     dropped = 0

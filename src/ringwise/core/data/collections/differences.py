@@ -19,11 +19,10 @@ WHOLE_BYTES_MAX = 32 * 1024 * 1024  # unless that is larger than this
 
 
 def bridge(before: bytes, after: bytes) -> None:
-    """Makes the collection `after` remember one delta from `before`, so that the write can be sent without the unchanged
-    members.
+    """Computes the delta from `before` to `after`, and attaches it to `after`, so that the write can be sent as that delta.
 
-    Nothing happens if `after` is cheaper to send whole, does not descend from `before`, remembers its changes already, or is a
-    copy that the owners have staged. Both must be large collections, and equally partial.
+    It does nothing if `after` is cheaper to send whole, does not descend from `before`, has such deltas already, or is a
+    large copy. Nor does it unless both are large collections with the same `partial` mark.
     """
     if type(before) is not IndexedCollection or type(after) is not IndexedCollection or not is_worth_ranges(after):
         return
@@ -68,9 +67,8 @@ def difference(state: IndexedCollection, record: bytes) -> Delta:
 def _differing(
     state: IndexedCollection, other: IndexedCollection | records.Record
 ) -> Iterator[tuple[Iterable[Sibling], Iterable[Sibling]]]:
-    """Yields the differences between two states in portions, each as (versions of `state`, versions that only `other` has).
-
-    The versions of `state` include all that `other` has not seen, and maybe more.
+    """Yields the differences between two states as pairs: (versions of `state`, versions that only `other` has). Together,
+    the first parts include every version that `other` has not seen, and maybe more.
     """
     if isinstance(other, IndexedCollection) and share_a_type(state, other):
         rows = differing_rows(state, other)

@@ -45,9 +45,8 @@ GUESSES_MAX = 16  # of the members that were written last
 
 
 class Ended(Struct, frozen=True):
-    """The sieve that takes the members which have ended.
-
-    All fields are stamps: of the last `DEL`, of the last expiry, and the `cut` before which increments no longer count.
+    """The sieve that selects the versions which have ended. Its fields are the stamps below which members are `deleted` or
+    `expired`, and the `cut`, below which increments no longer count.
     """
 
     deleted: int
@@ -77,9 +76,8 @@ EVERY_MEMBER = Ended(1 << 64)
 
 
 class Bulk(Sibling, frozen=True, gc=False):
-    """A placeholder that stands for all members which `sieve` takes, so that a write can replace them without listing them.
-
-    The sieve EVERY_MEMBER takes all members of the type `role`. Any other sieve takes members of all types.
+    """A placeholder for all members that `sieve` selects, so that a write can replace them without listing them. With the
+    sieve EVERY_MEMBER, it stands for the members of the content type `role`. Any other sieve applies to all types.
     """
 
     role: str  # the content type of that collection
@@ -127,9 +125,8 @@ def members_of(kind: Kind | None, state: IndexedCollection, wall_ms: int) -> Mem
 
 
 def sides_beyond_memory(state: IndexedCollection, sieve: Ended) -> LargeSides | None:
-    """Returns a `LargeSides` if both the members that `sieve` takes and the rest are too many for memory, and otherwise None.
-
-    It reads no page of a collection that is small enough for one write to remove its members.
+    """Checks whether the members that `sieve` selects and the remaining members are both too many for memory. Returns a
+    `LargeSides` if so, and otherwise None. For a small collection, it reads no page.
     """
     return large_sides(state, sieve) if needs_purge(state.totals) else None
 
@@ -149,7 +146,9 @@ def _raise_limits(totals: Totals, stamp: int, cut: int) -> None:
 
 
 def note_purged(state: IndexedCollection, ended: Ended) -> None:
-    """Notes in the totals that the members which `ended` takes are gone, so that no command reads all pages for them."""
+    """Records in the collection's totals that a purge has removed all members that `ended` selects, so that later commands do
+    not search the pages for them.
+    """
     _raise_limits(state.totals, ended.deleted, ended.cut)
 
 
@@ -173,10 +172,11 @@ def has_newer(state: IndexedCollection, rival: Sibling, wall_ms: int) -> bool:
 
 
 def newest_shown(state: IndexedCollection, body: IndexedCollection, wall_ms: int) -> Sibling | None:
-    """Returns a visible version of `body` that decides whether the key shows this type, or None if no member is visible.
+    """Returns the newest visible version in `body`, or None if there is none. The caller compares it with the key's other
+    types, to choose which type the key shows.
 
-    That is any version which is newer than all other types of `state`, if a quick guess finds one. Otherwise the function
-    reads all pages of `body` for the newest version, and caches it.
+    To avoid reading all pages, the function first tries a few likely members, and settles for any version that is newer than
+    all other types of `state`.
     """
     stamps = [each.totals.stamp for each in state.bodies if each is not body]
     stamps += [each.stamp for each in state.others if each.content_type not in (MEMBER_TOMBSTONE, EXPIRY)]
@@ -222,7 +222,9 @@ def _likely_newest(state: IndexedCollection, body: IndexedCollection) -> Iterato
 
 
 def _all_rows(body: IndexedCollection) -> Iterator[Row]:
-    """Yields the versions of each member of `body`. AllPagesNeeded is raised only when the caller asks for the first member."""
+    """Yields the versions of each member of `body`. Raises AllPagesNeeded on the first iteration if the members are many, and
+    the caller must not wait.
+    """
     yield from in_one_pass(body.rows.values(), body.rows.size)
 
 

@@ -33,7 +33,9 @@ INLINE_BYTES_MAX = 32 * 1024  # so a state that is sent whole needs no disk. The
 
 
 class Generation(Struct, array_like=True, frozen=True, gc=False):
-    """Names the stored pages of a collection. A collection that is built anew begins another generation."""
+    """The name under which the pages of one collection are stored, with the counts of its flushes and written pages. A
+    collection that is built anew gets a new name.
+    """
 
     name: bytes
     flushes: int = 0  # the number of flushes that have changed the pages

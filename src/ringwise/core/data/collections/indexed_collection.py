@@ -257,8 +257,8 @@ class IndexedCollection(Indexed):
             yield from zip(names, map(int.from_bytes, stamps), strict=True)
 
     def removal_stamp(self, row: Row) -> bytes | None:
-        """Returns the greatest stamp of a removed field's versions `row`, encoded for the tree `removed`. Returns None if the
-        field exists or has no versions.
+        """Returns the value that the tree `removed` stores for a deleted field with the versions `row`: their greatest stamp,
+        as bytes. Returns None if the field exists or has no versions.
         """
         # hot path
         for each in row:
@@ -307,8 +307,8 @@ def _index_bytes(record: bytes) -> IndexedCollection | None:
 
 
 def shared(state: IndexedCollection | None) -> IndexedCollection | None:
-    """Returns a copy of a newly indexed collection that is safe to cache. Several keys with equal records may use it, because
-    each gets a `Snapshot` of its own when it changes or flushes the copy.
+    """Returns a copy of a newly indexed collection that several keys with equal records can share through a cache. Each key
+    gets a `Snapshot` of its own as soon as it changes or flushes the collection.
     """
     snapshot = SharedSnapshot()
     return state and with_trees(state, [tree.with_root(tree.root, snapshot) for tree in state.trees])
@@ -406,16 +406,17 @@ def of_bodies(
 
 
 def having_bodies(state: IndexedCollection, bodies: Sequence[IndexedCollection]) -> IndexedCollection:
-    """Attaches `bodies` to a new state, which must have the trees of `bodies[0]` already, and returns that state."""
+    """Sets the `bodies` of a newly built state that has several types, and returns the state. Its own trees must be those of
+    `bodies[0]`.
+    """
     state.bodies = tuple(bodies)
     state.memory_size += sum(body.memory_size for body in bodies[1:])
     return state
 
 
 def is_too_mixed(count: int, types: int, others: Sequence[Sibling]) -> bool:
-    """Returns whether a key is not worth an index, because it has several `types` or many `others`, and only few members.
-
-    `count` is the number of the members' versions.
+    """Returns whether a key should stay an ordinary record instead of being indexed. It should if its members have only few
+    versions (`count`), and it has several `types` or many versions that belong to no member (`others`).
     """
     return (types > 1 or len(others) > OTHERS_MAX) and count <= max(OTHERS_MAX, len(others))
 
@@ -431,7 +432,9 @@ def all_trees_of(body: IndexedCollection) -> tuple[Tree, Tree, Tree]:
 
 
 def without_content(role: str, world: int, partial: int) -> IndexedCollection:
-    """Returns an empty collection of the content type `role`, as the template from which `following` makes a first state."""
+    """Returns a blank `IndexedCollection` with only a content type (`role`) and the record's flags. It serves as the previous
+    state when `following` builds a new collection.
+    """
     empty = IndexedCollection()
     empty.content_type = role
     empty.kind = maps.KINDS.get(role)

@@ -102,7 +102,9 @@ class Snapshot:
         return map(encode_page, self.load_many(references))
 
     def generation_of(self, key: bytes) -> Any:
-        """Returns the `Generation` of the pages if they belong to the head with this storage key, and otherwise None."""
+        """Returns the `Generation` (head.py) under which these pages are stored, or None unless they are the stored pages of
+        the collection with the storage key `key`.
+        """
         return None
 
     @property
@@ -116,7 +118,9 @@ class Snapshot:
 
 
 class SharedSnapshot(Snapshot):
-    """The snapshot of a cached collection that several keys may use. A key that changes or flushes it gets one of its own."""
+    """The snapshot of a cached collection that several keys may use. A key gets a separate snapshot when it changes or
+    flushes the collection.
+    """
 
     def __init__(self) -> None:
         self.found_names = {}

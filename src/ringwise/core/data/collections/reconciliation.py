@@ -51,7 +51,9 @@ class KeyRange(NamedTuple):
 
 
 class AboutRanges(Struct, array_like=True, frozen=True, tag=2):
-    """Asks an owner whether some ranges of a tree differ. The first question has no `state`, and gets the owner's head."""
+    """Asks an owner whether its tree differs from the reader's in some ranges of keys. `state` is the checksum of the owner's
+    record. It is empty in the first question, which the owner answers with its head.
+    """
 
     state: bytes = b""  # the checksum of the owner's record in its first answer
     tree: int = 0

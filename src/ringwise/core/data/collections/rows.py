@@ -128,8 +128,8 @@ class ListRows(Rows):
         return entry_in(leaf.values[at])
 
     def entries(self, start: int, end: int, backwards: bool = False, having: bytes = b"") -> Iterator[Sibling]:
-        """Returns an iterator over the entries with start <= rank < end. To speed up a search for the bytes `having`, it
-        skips the leaves that do not contain them.
+        """Returns an iterator over the entries with start <= rank < end. If `having` is given, leaves that do not contain
+        these bytes are skipped, which speeds up a search.
         """
         runs: Iterable[list[bytes]] = map(itemgetter(1), self.runs(start, end, backwards))
         if having:

@@ -74,14 +74,14 @@ class LargeSides(NamedTuple):
 
 
 class AllPagesNeeded(PageCold):
-    """Aborts work that cannot wait, but would have to read all pages of a collection. Unlike with other `PageCold` errors, no
-    worker loads the pages, because that would hold up the work that waits for single pages.
+    """Aborts work that must not wait, but would have to read all pages of a collection. Unlike a plain `PageCold`, it has no
+    worker load the pages, because that would delay the reads of single pages.
     """
 
 
 class _Noted(Totals, dict=True, gc=True):
-    """A collection's `Totals`, with a cache of what some sieves have found. The cache survives flushes, and later states
-    reach it through the deltas that they remember.
+    """A collection's `Totals`, extended by a cache of the results of some sieves. The cache survives flushes, and later
+    states of the collection can use it, too.
     """
 
     @property

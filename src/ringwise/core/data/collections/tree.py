@@ -245,10 +245,8 @@ class Tree:
         return type(self)(root, count_of(root), self.memory_bytes + change.growth, self.snapshot)
 
     def after(self, flushed: Flushed) -> Self:
-        """Returns an equal tree that refers to the pages which a flush has written, and no longer keeps them in memory.
-
-        The flush may have stored a tree from which this one does not descend. Freed pages that this one needs are read into
-        memory.
+        """Returns an equal tree in which the pages that a flush has written are references to the disk, which frees their
+        memory. If the flush has freed stored pages that this tree still needs, they are read into memory.
         """
         return self.with_root(self._page_after(self.root, flushed), flushed.snapshot)
 
@@ -277,7 +275,7 @@ class _Change:
         self.growth = 0  # of memory, in bytes
 
     def below(self, page: Child, changed: list[bytes]) -> _Pages:
-        """Changes the sorted keys `changed` below `page`, and returns the pages that replace it."""
+        """Applies the updates of the sorted keys `changed` to the subtree `page`, and returns the pages that replace `page`."""
         if isinstance(page, bytes):
             page = self._tree.snapshot.load_to_change(page)
             self.growth += page.memory_bytes

@@ -30,8 +30,8 @@ def with_linearizable_flag(record: bytes) -> bytes:
 
 
 def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
-    """Returns a copy of the record for reading, in which the key's expiry is postponed beyond `until_ms`, and fields expire
-    only when the owners have agreed on it. So a command still sees the value if the clock of its node is ahead.
+    """Returns a read-only copy of the record whose key does not expire up to `until_ms`, and whose fields expire only once
+    the owners have agreed that they have. So a node whose clock is ahead still sees the value.
     """
     record = with_agreed_fields(record)
     if has_no_expiry(record) or visible_version(head_of(record), until_ms) is not None:
@@ -51,6 +51,8 @@ def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
 
 
 def with_agreed_fields(record: bytes) -> bytes:
-    """Returns a copy of a hash for reading, whose fields expire by the agreed time that it stores, and not by the clock."""
+    """Returns a read-only copy of a hash in which a field counts as expired only if the owners have agreed on that, whatever
+    the clock says. Any other record is returned unchanged.
+    """
     expiring = expiring_hash(record) if record and record[FORM_AT] == ROWS else None
     return record if expiring is None else with_fields_at(expiring, sets.agreed_time(expiring.others))

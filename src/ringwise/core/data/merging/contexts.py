@@ -57,8 +57,10 @@ def context_with_record(context: Context, record: bytes) -> Context:
 
 
 def context_with_version(context: Context, version: Sibling, record: bytes) -> Context:
-    """Returns a client's context extended by `version`, and by the earlier writes of its actor that `record` no longer has. If
-    the record has very many members, only `version` is added.
+    """Returns a client's causal context after the client has also seen `version`.
+
+    The earlier writes of the same actor are added, too, except those that are still siblings in `record`. If the record has
+    very many members, only `version` is added.
     """
     if _has_many_members(record):
         return context_with_versions(context, [version])

@@ -40,9 +40,9 @@ def meets_linearizable(merged: bytes, local: bytes, incoming: bytes) -> bool:
 
 
 def states_set_aside(merged: bytes, inputs: Iterable[bytes]) -> Iterator[bytes]:
-    """Yields the non-linearizable states in `inputs` whose writes their merge, `merged`, has left out.
-
-    A state counts as left out even if the accepted state of a register includes it, because Paxos may never choose that.
+    """Yields the ordinary states in `inputs` whose writes were left out of their merge, `merged`, because the key is
+    linearizable. Writes that are only in a register's accepted state count as left out, because Paxos may never choose that
+    state.
     """
     kept = ordinary_state(merged)
     for each in inputs:
@@ -60,17 +60,18 @@ def is_refused(theirs: bytes, merged: bytes) -> bool:
 
 
 def needs_count(copies: Collection[bytes]) -> bool:
-    """Returns whether the key's state must be found by counting the owners of each copy, instead of by a merge. That is so if
-    a copy is a register, and none has been converted yet.
+    """Returns whether one of the copies is a register, and none has the linearizable flag that replaces registers. A merge
+    cannot find the key's state then. The caller has to count which state the owners have accepted.
     """
     return any(map(is_register, copies)) and not any(map(has_linearizable_flag, copies))
 
 
 def recovered(merged: bytes, inputs: Iterable[bytes], owners: int) -> bytes:
-    """Returns what an owner stores in the place of a record that it has lost (S4), given the other owners' records `inputs`.
+    """Returns the record with which an owner replaces a lost one (S4). That is usually `merged`, the merge of the other
+    owners' records `inputs`.
 
-    That is usually their merge, `merged`. But if its state is tentative, and too many of the `owners` have writes that it
-    lacks, Paxos can no longer choose it. The result then has those ordinary writes instead.
+    The exception is a tentative state that Paxos can no longer choose, because too many of the `owners` have other writes.
+    The result then has those writes instead.
     """
     fast = register.decode(merged)
     if not register.is_fast(fast.accepted):

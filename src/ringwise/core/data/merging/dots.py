@@ -76,9 +76,11 @@ class DotSource:
         self.retired = bytearray()  # a bit for each key epoch that was in a dropped record
 
     def retire(self, record: bytes) -> None:
-        """Makes sure that this node never again writes as one of its actors in `record`, which it is about to drop.
+        """Stops this node from ever again using those of its actors that occur in `record`. Call it before the record is
+        dropped.
 
-        A client may later send an old context with such an actor. If the node counted on from there, it would issue a dot twice.
+        Otherwise a client's old context could name such an actor, and the node would continue from that old counter and issue
+        a dot twice.
         """
         if type(record) is bytes and self.prefix not in record:  # as in most records
             return
@@ -98,7 +100,9 @@ class DotSource:
 
     @property
     def next_actor(self) -> bytes:
-        """Returns the next new actor without using it up. All earlier actors of this incarnation are smaller."""
+        """Returns the actor that this node will create next, without creating it. All earlier actors of this incarnation sort
+        before it.
+        """
         return self.prefix + self.next_epoch.to_bytes(6)
 
     def single_use_actor(self) -> bytes:
@@ -384,7 +388,8 @@ class DotSource:
         """Returns the record `old` after a write of several versions, which share one stamp and get a new dot each.
 
         `new` has the content type and the value of each. They replace the versions that `context` has seen, or all if it is
-        None. `stamp` is raised above the stamps of the context and, unless the write is `derived`, of the record.
+        None. `stamp` is raised above the stamps of the context and of the record. With `derived`, the record's stamps are
+        ignored.
         """
         state = as_indexed(old) or records.unpack(old)
         if old or context:
@@ -417,8 +422,11 @@ class DotSource:
         return self._last_dot(DotSet(state).last_counters(self.prefix).items())[0]
 
     def _last_dot(self, counters: Iterable[Dot]) -> Dot:
-        """Returns the dot from which this node can count on, or (b"", 0) if it needs a new actor. `counters` has the last dot
-        of each actor in a record. Of several usable actors, the greatest is taken.
+        """Returns this node's last dot in a record, whose counter the next write increments, or (b"", 0) if that write needs
+        a new actor.
+
+        `counters` has the last dot of each actor in the record. Only actors of this node's present incarnation qualify,
+        unless they are retired or their counter is at its maximum. Of several, the greatest wins.
         """
         found = b"", 0
         for dot in counters:

@@ -16,7 +16,9 @@ _OF_EXPIRING = records.pack(maps.FIELD_EXPIRY)
 
 
 def has_no_expiry(record: bytes) -> bool:
-    """Returns True if the record is empty or plain. False means only that it may have an expiry."""
+    """Returns True if the record's form alone rules out an expiry: it is empty or plain (record.py). False means only that it
+    may have an expiry.
+    """
     # hot path
     return not record or record[FORM_AT] == PLAIN
 

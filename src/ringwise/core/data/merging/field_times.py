@@ -58,10 +58,8 @@ def field_expires_between(record: bytes, after_ms: int, until_ms: int) -> bool:
 
 
 def revives_field(before: bytes, after: bytes, then_ms: int, now_ms: int) -> bool:
-    """Returns whether the record `after` has a field that expired in `before` while the change ran, from `then_ms` to
-    `now_ms`.
-
-    If many fields have expired, the call pauses for other work (B6).
+    """Returns whether a change from the record `before` to `after` would bring back a field that has expired while the change
+    ran, between `then_ms` and `now_ms`. If many fields have expired, the call pauses for other work (B6).
     """
     state = expiries.expiring_hash(before)
     if state is None or state.expiries is None:

@@ -9,10 +9,8 @@ from ringwise.core.data.record import EXCERPT, FORM_AT, GENERAL, PLAIN, head_of
 
 
 def is_hit(record: bytes, reply: object, of_absent_keys: Container[object], wall_ms: int) -> bool:
-    """Returns whether a read command that has answered with `reply` has found its key.
-
-    `of_absent_keys` has the replies that an absent key can give. For a collection, any other reply proves a hit, which saves
-    examining the record.
+    """Returns whether the key existed for a read command that has answered with `reply`. `of_absent_keys` has the replies
+    that the command gives for an absent key. Any other reply saves examining a collection.
     """
     # hot path
     if record and (record[FORM_AT] in (PLAIN, EXCERPT) or (record[FORM_AT] != GENERAL and reply not in of_absent_keys)):

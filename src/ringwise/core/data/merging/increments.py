@@ -10,7 +10,9 @@ from ringwise.core.data.types import counter as counters
 
 
 def with_contributions(version: Sibling, record: bytes) -> tuple[Sibling, list[Sibling]]:
-    """Returns `version` with the increments and the expiry that `record` has for it, and the versions that store these."""
+    """Applies the increments and the later expiry in `record` to the value `version`. Returns the resulting version, and the
+    versions that hold those increments and that expiry.
+    """
     return counters.with_contributions(version, living_versions(record))
 
 

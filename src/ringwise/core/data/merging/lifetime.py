@@ -38,7 +38,7 @@ _new = tuple.__new__  # the constructor of a named tuple is a function in Python
 
 
 class Lifetime(NamedTuple):
-    """From when a key is absent, and when tombstone collection can remove its record, in wall milliseconds."""
+    """Two times in a record's life, in wall milliseconds: when its key ends, and when tombstone collection may remove it."""
 
     ends_ms: int  # from then on the key is absent. 0: it is deleted
     due_ms: int  # nothing of the record can be collected before
@@ -189,7 +189,8 @@ def _of_small_collection(siblings: Sequence[Sibling], roles: set[str]) -> Lifeti
 
 
 def _of_collection(others: Sequence[Sibling], stamp: int) -> Lifetime | None:
-    """Returns the lifetime of a collection that has members, or None if some of them outlive the key's first expiry.
+    """Returns the lifetime of a non-empty collection: until the key's first expiry, or for ever if there is none. Returns
+    None if some members outlive that expiry.
 
     `others` must include all expiries of the key. `stamp` is the greatest in the collection.
     """

@@ -120,8 +120,10 @@ def after_eviction(record: bytes) -> bytes | None:
 
 
 def after_collection(record: bytes, stamp: int) -> bytes | None:
-    """Returns what a round of tombstone collection (V8) at the time `stamp` leaves of a dead linearizable record, or None if
-    the record has to stay. A later round drops the rest.
+    """Returns what replaces a dead linearizable record in the first of two rounds of tombstone collection (V8): a record with
+    only the flag, which the second round drops.
+
+    For a register, `register.without_dead_state` decides by the round's `stamp`, and None means that it stays.
     """
     if register.is_register(record):
         return register.without_dead_state(record, stamp)
@@ -129,10 +131,8 @@ def after_collection(record: bytes, stamp: int) -> bytes | None:
 
 
 def is_set_aside(record: bytes) -> bool:
-    """Returns whether the record is a whole, ordinary state, which a merge with a linearizable record would leave out.
-
-    core/local/late_writes.py keeps such a state. A large collection is never set aside, because owners exchange only its
-    changes.
+    """Returns whether a merge with a linearizable record would ignore this record, so that it becomes a late write. That is
+    so for every whole, ordinary record except a large collection, whose owners exchange only its changes.
     """
     if not record or record[FORM_AT] not in (PLAIN, GENERAL, ROWS, PAGED) or is_linearizable(record):
         return False
@@ -140,9 +140,8 @@ def is_set_aside(record: bytes) -> bool:
 
 
 def refuses(record: bytes, write: bytes) -> bool:
-    """Returns whether an owner must refuse to merge an ordinary `write` into its linearizable `record`.
-
-    A record with the flag still takes a large collection or a mere change. A register takes no ordinary write.
+    """Returns whether an owner must refuse `write`, because its `record` is linearizable and the write is not. If `record`
+    has the flag, a large collection, a delta or a patch is accepted all the same.
     """
     if not is_linearizable(record) or is_linearizable(write):
         return False
@@ -150,8 +149,10 @@ def refuses(record: bytes, write: bytes) -> bool:
 
 
 def prevailing(a: bytes, b: bytes) -> bytes | None:
-    """Returns the record that a merge keeps unchanged, if one has the flag and the other is set aside. Returns None if the two
-    merge as usual. Neither may be a register.
+    """Returns which of two records wins a merge outright: the one with the flag, if the other is ordinary and `is_set_aside`.
+    But a record that has nothing except the flag loses.
+
+    Returns None if the two merge as usual. Neither may be a register.
     """
     # hot path
     if (is_flagged := is_linearizable(a)) == is_linearizable(b):
@@ -163,8 +164,8 @@ def prevailing(a: bytes, b: bytes) -> bytes | None:
 
 
 def merge_registers(local: bytes, other: bytes, merge: Callable[[bytes, bytes], bytes], is_copy: bool = False) -> bytes:
-    """Merges two records of which at least one is a register (`register.merge`). If the other has the flag, it has replaced
-    the register, and is the result.
+    """Merges two records of which at least one is a register. If the other record has the flag, that record is the result,
+    because it is the converted register. Otherwise `register.merge` decides.
     """
     for each in (local, merge_supplement(b"", other) if other[FORM_AT] == SUPPLEMENT else other):
         if each and each[FORM_AT] != EXCERPT and has_linearizable_flag(each):

@@ -19,8 +19,8 @@ def needs_record(base: bytes, entry: bytes) -> bool:
 def replayed(present: bytes, base: bytes, entry: bytes) -> bytes | None:
     """Applies a log entry to the key's record `present`, and returns the new record. The entry must not be a patch.
 
-    The entry replaces a record with the checksum `base`, and is merged with any other. The result is None if the entry
-    changes a register, and a flush or a purge has already taken the stored record past it.
+    The entry replaces `present` if that has the checksum `base`, and is merged with it otherwise. The result is None for a
+    change of a register that the stored record has already left behind, so the caller skips the entry.
     """
     if register.is_change(entry):
         after = changed_register(present, entry)

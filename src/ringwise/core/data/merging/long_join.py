@@ -66,9 +66,8 @@ def may_be_long(local: bytes, record: bytes) -> bool:
 
 
 def _may_end_members(record: bytes, state: IndexedCollection) -> bool:
-    """Returns whether `record` is a whole state with changes that the large collection `state` lacks.
-
-    If only one of the two is linearizable, the result is False, because the merge may then ignore the other (V10).
+    """Returns whether a merge with `record` may remove members of the very large collection `state`: `record` is a whole
+    state, and has changes that `state` lacks. The result is False if only one of the two is linearizable (V10).
     """
     if not (is_worth_ranges(state) and is_state(record)):
         return False
@@ -123,7 +122,9 @@ def _outlives(state: IndexedCollection, other: IndexedCollection) -> bool:
 
 
 def _chunks_by_sifting(mirror: bytes, local: bytes) -> Iterator[CollectionChunk]:
-    """Yields the chunks that merge two records whose pages cannot be compared. The first remove the replaced members."""
+    """Yields the chunks that merge two records whose pages cannot be compared. If one record has replaced many members of the
+    other and left many, the first chunks remove those members. The last chunk does the merge.
+    """
     for state, other in (mirror, local), (local, mirror):
         if type(state) is not IndexedCollection or not _may_end_members(other, state):
             continue
@@ -138,7 +139,8 @@ def chunks_of_purge(state: IndexedCollection, actor: bytes, wall_ms: int) -> Ite
     """Yields the chunks that purge `state`, or none if it needs no purge. The purge counts as a write of the new `actor`, so
     that other owners notice it.
 
-    `wall_ms` must be 0 unless `state` has the changes of all owners. With 0, only the members that a `DEL` has deleted go.
+    Members that have expired by `wall_ms` go, too. Pass 0 unless `state` has the changes of all owners: then only the members
+    that a `DEL` has deleted go.
     """
     ended = Ended.at(state, wall_ms)
     head = StateHead.of(state)
@@ -197,7 +199,7 @@ def _is_replaced(seen: Seen, kept: Container[Dot], version: Sibling) -> bool:
 
 
 def _dots_to_keep(record: bytes) -> Container[Dot]:
-    """Returns the dots of the versions that `record` still has, without the members of a very large collection."""
+    """Returns the dots of the living versions in `record`. For a very large collection, the members' dots are left out."""
     if (indexed := as_indexed(record)) is None:
         return records.dots_in(versions.living_versions(records.head_of(record)))
     return records.dots_in(indexed.others if is_worth_ranges(record) else list(indexed.versions()))

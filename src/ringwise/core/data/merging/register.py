@@ -173,10 +173,11 @@ def merge(local: bytes, other: bytes, merge_ordinary: Callable[[bytes, bytes], b
 
 
 def _taken_over(local: Register, other: Register) -> Register:
-    """Returns what a new owner keeps: the state with the greater accepted ballot, and the greater promise.
+    """Merges a previous owner's register `other` into a new owner's, and returns the state with the greater accepted ballot,
+    and the greater promise.
 
-    It stands in for an owner that may have accepted that state, so it needs the state whatever it has promised. That is safe,
-    because no proposer has relied on the new owner's promise alone.
+    The new owner takes that state even against its own promise, because it replaces an owner that may have accepted the
+    state. That is safe, because no proposer has relied on the new owner's promise alone.
     """
     newest = max(local, other, key=lambda each: each.accepted)
     return newest._replace(promised=max(local.promised, other.promised))

@@ -57,9 +57,8 @@ class DeadState(Struct, frozen=True):
         return cls(structs.replace(state, siblings=kept), min(stamps, default=0), last_stamp, loses_members)
 
     def has_remainder(self, wall_ms: int) -> bool:
-        """Returns whether the record has values or members that its remainder could drop.
-
-        A member may hide older versions of the key. So it can go only after an expiry, which removes those, too.
+        """Returns whether replacing the record by its remainder would drop any values or members. Members count only if the
+        whole key has expired by `wall_ms`, because they may otherwise hide older versions.
         """
         content = list(filter(_is_content, self.state.siblings))
         if any(not is_value(each) and each.content_type != CONTRIBUTION for each in content):

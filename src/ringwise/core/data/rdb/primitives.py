@@ -134,7 +134,9 @@ class Reader:
         return self._inflate(data, size) if first == _COMPRESSED else data
 
     def packed(self, unpack: Callable[[bytes], Iterable[bytes]]) -> Iterator[bytes]:
-        """Reads a string, and yields the entries that `unpack` decodes from it, unless a string of this value was skipped."""
+        """Reads a string that holds a packed array, and yields the entries that `unpack` decodes from it. It yields nothing
+        if a string of the present value was too long, and so was skipped.
+        """
         data = self.string()
         for entry in () if self.skipped_bytes else unpack(data):
             self.count_item(0)

@@ -185,8 +185,8 @@ def encode_stream(values: Iterable[bytes], revision: int, pads: bool, table: Tab
 
 
 class _StreamWriter:
-    """Puts each encoded piece of a stream into a sorted table, under its *place*. Places sort as RDB needs the pieces: the place
-    of a count is the common prefix of the places of its items.
+    """Reorders the rows of a stream for RDB. It encodes them in pieces, and puts each piece into a sorted table under a key,
+    its *place*. The places sort in the order of RDB, so the count of some items comes before these items.
     """
 
     def __init__(self, revision: int, pads: bool, table: Table) -> None:

@@ -103,8 +103,8 @@ def revised(last: Revision | None, changes: Iterable[tuple[bytes, list[Edit]]], 
 
 
 def to_keep_value(record: bytes) -> tuple[bytes, Pages] | None:
-    """Splits a record with one long value into its head and its pages, so that a change of the expiry has to send only the head.
-    Returns None for any other record.
+    """Splits a record with one long value into its head and its pages, or returns None for any other record. A change of the
+    expiry can then keep the pages, and send only the head.
     """
     if (large := as_large(record)) is not None:
         return large.head, large.pages

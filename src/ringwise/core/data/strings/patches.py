@@ -96,9 +96,8 @@ def applied(record: bytes, patch: bytes) -> LargeString | None:
 
 
 def rebuilt(record: bytes, patch: bytes) -> bytes:
-    """Returns the record to which a patch leads, even if `record` is not the patch's base, or b"" if that fails.
-
-    It tries the edits on each value in `record`, and on the empty string. So it works while the original value is a sibling.
+    """Tries to apply a patch to a `record` that is not its base, and returns the patched state, or b"" if that fails. It
+    applies the edits to each sibling's value and to the empty string, until the result has the patch's checksum.
     """
     content = _decode(patch)
     edits = [edit for _, edits in content.revisions for edit in edits]
@@ -111,7 +110,9 @@ def rebuilt(record: bytes, patch: bytes) -> bytes:
 
 
 def value_to_patch(record: bytes) -> bytes | None:
-    """Returns the newest value of a plain or general record, to which a first edit applies, or None if there is none."""
+    """Returns the newest value of a record that is not paged yet, so that a patch can be applied to that value. Returns None
+    if the record has no value, or is neither plain nor general.
+    """
     newest = newest_of(records.unpack(record).siblings) if record and record[FORM_AT] in (PLAIN, GENERAL) else None
     return None if newest is None else newest.value
 

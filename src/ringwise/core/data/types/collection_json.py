@@ -27,8 +27,8 @@ COLLECTION_TYPES = (SET_TYPE, HASH_TYPE, SORTED_TYPE, LIST_TYPE, STREAM_TYPE)
 
 
 def as_json(collection: Sibling, siblings: Sequence[Sibling], wall_ms: int) -> Sibling:
-    """Returns the version `collection`, which stands for a whole collection, with its media type and with its members from
-    `siblings` as its value. A HyperLogLog keeps its value.
+    """Returns a version that shows a whole collection as JSON. It is the placeholder version `collection`, with a media type
+    and with the members in `siblings` as its value. A HyperLogLog gets only the media type.
     """
     if collection.content_type == hyperloglog.ESTIMATE:
         return structs.replace(collection, content_type=ESTIMATE_TYPE)

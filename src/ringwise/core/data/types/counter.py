@@ -130,11 +130,10 @@ def register_of(siblings: Sequence[Sibling]) -> Sibling | None:
 
 
 def _without_extended_remainders(siblings: Sequence[Sibling]) -> Sequence[Sibling]:
-    """Returns the siblings without the tombstones of expired values (V12) whose expiry a later `EXPIRE` or `PERSIST` has
-    changed.
+    """Returns the siblings without each tombstone that stands for an expired value (V12), if a later `EXPIRE` or `PERSIST`
+    has changed the expiry.
 
-    That command cannot have seen the expired value. So it was meant for an older, concurrent one, which must no longer be
-    hidden.
+    That command must have been meant for an older, concurrent value, which the tombstone must no longer hide.
     """
     return [
         each
@@ -172,9 +171,10 @@ def deleted_stamp(siblings: Iterable[Sibling]) -> int:
 
 
 def cut_of_value(version: Sibling) -> int:
-    """Returns the stamp before which a value or a tombstone voids the increments of a hash or sorted set under the same key.
+    """Returns the stamp below which increments of hash fields and scores no longer count, because the key also has the string
+    value or tombstone `version`.
 
-    That is the version's own stamp, unless it is a `DEL` that found nothing, which keeps the earlier cut (or_map.py).
+    That is the version's own stamp. The tombstone of a `DEL` that found nothing gives the cut stored in it, or 0.
     """
     return cut_in(version.value) or 0 if found_nothing(version) else version.stamp
 
@@ -202,9 +202,8 @@ def amount_in(tagged: bytes) -> bytes:
 
 
 def last_of_each_actor(contributions: list[Sibling]) -> list[Sibling]:
-    """Returns only the latest contribution of each actor.
-
-    A node that has missed a change still has the previous one (V3). And two nodes may write the same increment of a session.
+    """Returns only the latest contribution of each actor. There can be several if this node has missed a change (V3), or if
+    two nodes have written the same increment of a session.
     """
     if len(contributions) < 2:
         return contributions
@@ -217,7 +216,9 @@ def last_of_each_actor(contributions: list[Sibling]) -> list[Sibling]:
 
 
 def _last_end(siblings: Sequence[Sibling], wall_ms: int) -> int:
-    """Returns the stamp of the key's latest deletion or expiry. A counter with a later origin counts, whatever its tag."""
+    """Returns the stamp at which the key was last set, deleted or expired. Increments of a counter that began at zero after
+    this stamp count, whatever their tag.
+    """
     base = base_of(siblings)
     register = register_of(siblings)
     ends = [stamp_at(cut_in(each.value) or 0) for each in siblings if each.content_type == CONTRIBUTION]

@@ -175,11 +175,11 @@ class Elements:
                 yield self.index_of(sort_key_of(each)), each
 
     def change(self, adds: bool, removed: Sequence[Sibling]) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
-        """Returns the (content type, value) pairs that a change writes beside its new entries, and all versions that it
-        replaces.
+        """Returns the bookkeeping for a write that removes the entries `removed`, and `adds` others or not: the extra
+        (content type, value) pairs to write, and all versions to replace.
 
-        A change that only removes writes a member tombstone, because the greatest stamp must not fall. One that empties the list
-        also replaces the expiry, so that a later list under this key begins without one.
+        A write that only removes adds a member tombstone, because the record's greatest stamp must not fall. A write that
+        empties the list also replaces the key's expiry.
         """
         # hot path
         fields = self._fields
@@ -216,7 +216,9 @@ def span(start: int, stop: int, size: int) -> tuple[int, int]:
 
 
 def tag_of(writer: bytes, stamp: int) -> bytes:
-    """Returns the tag of a write. Its last byte is never 0, because trailing zeros make no difference in a fraction."""
+    """Returns the 8 bytes that end the sort keys of one write, as a hash of `writer` and `stamp`. The last byte is never 0,
+    because sort keys compare as fractions.
+    """
     return (xxh3_64_intdigest(writer + stamp.to_bytes(8, "big")) | 1).to_bytes(_TAG_BYTES, "big")
 
 
@@ -239,12 +241,14 @@ def pushed(
 
 
 def stored_sort_key(stamp: int, tag: bytes, index: int) -> SortKey:
-    """Returns the sort key of an element of a list that is written as a whole, without its earlier sort keys."""
+    """Returns the sort key for the element at `index` of a list that is written as a whole, as by `RESTORE`."""
     return b"".join((STORED, stamp.to_bytes(8), tag[:4], index.to_bytes(4), b"\1"))
 
 
 def stamp_in(sort_key: SortKey) -> int:
-    """Returns the stamp of the push or the store that has made a sort key. For an insertion, it is near that of a neighbour."""
+    """Returns the stamp of the write that has made this sort key. For an element that was inserted in the middle, the result
+    is only near the stamp of a neighbour.
+    """
     sort_key = sort_key.removeprefix(RETURNED)
     if sort_key.startswith(STORED):
         return int.from_bytes(sort_key[_STORED_STAMP])
@@ -276,9 +280,8 @@ def inside(lower: Sibling, upper: Sibling, tag: bytes) -> SortKey:
 
 
 def is_sort_key(sort_key: bytes, flags: int) -> bool:
-    """Returns whether a node can have made this sort key, and it leaves room for pushes at both ends of the list.
-
-    It may be longer than usual only if its entry has `flags`, as after `LINSERT` or a copy.
+    """Returns whether the bytes are a valid sort key that leaves room for pushes at both ends of the list. A key of more than
+    the usual length is valid only if the `flags` of its entry are not 0, as after `LINSERT` or a copy.
     """
     is_far = abs(_path(sort_key, _PATH_BYTES) - _MIDDLE) > _MIDDLE // 2
     longer = len(sort_key) - _PATH_BYTES - _TAG_BYTES

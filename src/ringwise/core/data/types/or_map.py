@@ -117,7 +117,9 @@ def cut_of(contribution: Sibling) -> int | None:
 
 
 def entry_of(name: bytes, payload: Payload, field: Field | None = None) -> bytes:
-    """Returns the value of a new entry. It notes whether `field`, the previous state, was ever incremented."""
+    """Encodes the value of an entry that sets the field `name` to `payload`. The entry also records whether the field was
+    ever incremented, which its previous state `field` tells.
+    """
     return pack_field(name, (_ADDED_TO if field is not None and field.was_added_to else _PLAIN) + payload)
 
 
@@ -242,10 +244,11 @@ class Field:
             self._apply(expiry, added, cut, wall_ms)
 
     def _apply(self, expiry: Sibling, added: list[Sibling], cut: int, wall_ms: int) -> None:
-        """Applies the field's newest expiry, unless that is older than its value. `added` has all its contributions.
+        """Applies the version `expiry` to this field, unless the field's value is newer. `added` has all contributions to the
+        field.
 
-        If one of them began from zero after the time of the expiry, its writer saw the field as expired. The old value is then
-        lost, whatever `wall_ms` says, and only such later contributions count.
+        The field loses its value if the expiry has passed at `wall_ms`, or if a contribution shows that its writer saw the
+        field as expired. Only contributions that began at zero after the expiry then count.
         """
         if self.base is not None:
             applies = age_key(expiry) > age_key(self.base)

@@ -138,10 +138,11 @@ class Members:
         return members if ended <= rows.totals.oldest_stamp and not rows.bodies else None
 
     def new_tombstone(self, cut: int = 0, *, always: bool = False) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
-        """Returns the member tombstone that a write has to add, as a content type and a value, and the old ones that it
-        replaces.
+        """Returns two lists: the (content type, value) of the member tombstone that a write has to add, and the old member
+        tombstones that it replaces.
 
-        It preserves the stamp of the last `DEL`, and `cut`. If neither is new, both lists are empty, unless `always` is set.
+        The new one stores the stamp of the last `DEL`, and `cut`, below which increments no longer count. If an old one has
+        both already, the lists are empty, unless `always` is set.
         """
         tombstones = self.tombstones
         if not (cut or self.obsolete or always):

@@ -213,9 +213,8 @@ class Stream(Elements):
         return None
 
     def epoch(self) -> bytes:
-        """Returns the stream's epoch, which changes whenever entries may have appeared below the last id.
-
-        That also happens if an `XADD` reaches this node after a later one (V3). So the missing changes are hashed into it.
+        """Returns the stream's epoch: a token that changes whenever entries may have appeared below the last id. It includes
+        a hash of the changes that have yet to reach this node (V3), because a late `XADD` adds such an entry, too.
         """
         epoch = self.head().epoch
         indexed = as_indexed(self._record)
@@ -223,9 +222,8 @@ class Stream(Elements):
         return xxh3_64_digest(epoch + records.pack(sorted(missing))) if missing else epoch
 
     def _holds(self, cursor: Cursor) -> bool:
-        """Returns whether it is certain that the cursor has left out no entry up to its id.
-
-        An equal epoch is not enough, because a cursor may reach this node before a write that changes the epoch.
+        """Returns whether a group's cursor has certainly delivered every entry up to its id. It has if its epoch is the
+        stream's, and this record has seen all writes that the cursor has seen.
         """
         seen = versions.seen_dots(self._record)
         return cursor.epoch == self.epoch() and all(starmap(seen.has, chain(cursor.vector, cursor.cloud)))

@@ -127,7 +127,9 @@ class Range(msgspec.Struct, frozen=True):
         return len(range(*span)), ((member, score) for score, member in members_between(all_, *span))
 
     def ranks_in(self, all_: Ranked) -> range:
-        """Returns a range of ranks that contains all selected members. If they need not be neighbours, it has all ranks."""
+        """Returns the ranks of the selected members. For a range by bytes in a set with different scores, these need not be
+        contiguous, so it returns all ranks.
+        """
         return range(*(self._span(all_) or (0, len(all_))))
 
     def _span(self, all_: Ranked) -> tuple[int, int] | None:
@@ -174,10 +176,8 @@ class Range(msgspec.Struct, frozen=True):
         return _count_below(all_, lowest, without_lowest), _count_below(all_, highest, not without_highest)
 
     def _between_bytes(self, all_: Ranked) -> Iterator[tuple[bytes, float | None]]:
-        """Yields (member, score) for a range by bytes, in the order of the scores, with None as the score of an unselected
-        member.
-
-        This serves a set whose scores differ, for which Redis promises no result.
+        """Scans the whole set for a range by bytes, and yields (member, score) for each member examined, with the score None
+        if it is not selected. This is needed if the scores differ, so that the members are not sorted by their bytes.
         """
         lower = _bytes_limit(self.start)
         upper = _bytes_limit(self.stop)

@@ -84,7 +84,9 @@ class Head(NamedTuple):
 
 
 class Cursor(msgspec.Struct, array_like=True, frozen=True):
-    """The entries that a group has delivered: those up to `id` that the stream had when its context was `vector` and `cloud`."""
+    """A consumer group's position in its stream. The group has delivered the entries up to `id` whose dots are in the causal
+    context (`vector`, `cloud`).
+    """
 
     id: Id
     epoch: bytes
@@ -174,7 +176,9 @@ def start_by_consumer(group: bytes, consumer: bytes | None = None) -> bytes:
 
 
 def with_time(value: bytes, now_ms: int) -> bytes:
-    """Returns an encoded pending entry with `now_ms` as its delivery time, or a consumer as last seen then and never active."""
+    """Returns an encoded `Pending` or `Consumer` with its time reset to `now_ms`. A pending entry counts as delivered then. A
+    consumer counts as last seen then, and as never active.
+    """
     if value.startswith(CONSUMERS):
         return value[: PAYLOAD.start] + msgpack.encode(Consumer(consumer_in(value).name, now_ms))
     return value[: PAYLOAD.start] + _pending.pack(now_ms, Pending.of(value).deliveries) + value[CONSUMER_AT:]
