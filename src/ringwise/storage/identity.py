@@ -162,7 +162,7 @@ class Identity:
     def stopped(self, log_end: int, incarnation: bytes, next_epoch: int) -> None:
         """Records a clean stop: the log is durable up to `log_end`, and no write follows.
 
-        The next start goes on with `incarnation`, which the node may have drawn since its start, and with its `next_epoch` (V2).
+        It also stores `incarnation` and `next_epoch`, with which the next start goes on making unique dots (V2).
         """
         self._content.clean = log_end
         self._content.incarnation = incarnation.hex()

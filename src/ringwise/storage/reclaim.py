@@ -88,8 +88,8 @@ class SpaceReclaimer:
     def is_urgent(self, removed_rows: int, removed_bytes: int, space: Space, level: int, compaction_bytes: int) -> bool:
         """Returns whether a pass should begin now, because the disk is low on space or the last pass has failed.
 
-        A rewrite of the present files needs `compaction_bytes` of free space. If less is free, the result is False until the
-        removed rows make up the difference.
+        The result is False if the pass would fill the disk. It needs `compaction_bytes` of free space, less the size of the
+        removed rows, which it does not rewrite.
         """
         if level == AMPLE and not self._has_failed:
             return False

@@ -329,9 +329,9 @@ class Store(Records, StoreLog):
         return Ingestion(self._engine, self._ingested, self._summaries, port)
 
     def _next_offset(self) -> int:
-        """Appends an empty entry to the log, and returns its new end. Raises WritingEnded.
+        """Advances the log's offset by appending an empty entry, and returns the new offset. Raises WritingEnded.
 
-        A flush and its pages are named by the log's offset (S6), which ingested rows do not advance.
+        Each flush needs an offset of its own as its name (S6), even one of only ingested rows, which are not logged.
         """
         return self._log.append([_NO_ROWS])
 
@@ -353,7 +353,10 @@ class Store(Records, StoreLog):
         return self._ingested.new.size_bytes / self._memtable_bytes_max
 
     def put_absent(self, slots: Sequence[int], row_keys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
-        """Puts the records of surely absent keys, and returns the indexes of the others. Their flush bypasses the cache."""
+        """Puts records into the memtable if their keys are surely absent, and returns the indexes of the other records.
+
+        The flush of these slots does not fill the cache with them.
+        """
         others = self._put_absent(slots, row_keys, records)
         if len(others) < len(row_keys):
             self._taken_slots.update(slots)
@@ -612,7 +615,10 @@ class Store(Records, StoreLog):
         self._memtable_records = count
 
     def _settle_until(self, deadline_ms: float, left: int) -> bool:
-        """Settles written rows until at most `left` remain or the deadline passes. Returns whether at most `left` remain."""
+        """Updates the summaries for written rows, until at most `left` rows wait for that or the deadline passes.
+
+        Returns whether at most `left` rows still wait.
+        """
         while self._summaries.unsettled > left or (not left and self._summaries.written_row_keys):
             self._summaries.settle(SETTLE_RUN)
             if self._clock_ms() >= deadline_ms:
@@ -670,9 +676,11 @@ class Store(Records, StoreLog):
         return {int.from_bytes(each.key[:2]) for each in self._stagings} | self._ingested.slots
 
     def _shrink(self, revisions_bytes_max: int, slot: int, row_key: bytes) -> None:
-        """Frees the memory of a just flushed collection and of its newer version, so that the next memtable has room.
+        """Frees the memory of a just flushed collection, and of any newer version in the memtable, so that the memtable has
+        room.
 
-        Both then only refer to the stored pages, and keep at most `revisions_bytes_max` of their history.
+        Both then refer to the stored pages instead of holding them, and keep at most `revisions_bytes_max` of their past
+        changes.
         """
         if not (self.writes_pages and self._frozen):
             return
@@ -713,9 +721,10 @@ class Store(Records, StoreLog):
         self._ingested.flushed()
 
     def _report_overload(self) -> None:
-        """Tells the operator of an overload, unless it only comes from waiting for the compaction of a full disk.
+        """Tells the operator whether the store is overloaded. A wait for the compaction of a full disk is not reported.
 
-        Changed collections overload the store only while a flush is stuck, because one without pages may stay large for ever.
+        It first checks whether changed collections take too much memory. That counts as an overload only while a flush is
+        stuck, because a collection without pages may stay large for ever.
         """
         is_stuck = self._flush is not None and (self._flush.failed or self._clock_ms() > self._frozen_ms + STUCK_MS)
         self._has_piled_pages = is_stuck and self._collection_bytes > 3 * self._memtable_bytes_max + UNDER_WAY_BYTES

@@ -163,7 +163,7 @@ def discard_snapshot(snapshot: Path) -> None:
 def _remove_unfinished(backup: Path, trash: Path) -> None:
     """Removes the unfinished snapshots of an earlier backup, also those of other nodes, which may be gone for good.
 
-    Each is first renamed to `trash`, so that two nodes of one machine never remove the same one.
+    Each is first renamed to `trash`, so that two nodes of one machine never remove the same snapshot.
     """
     with suppress(FileNotFoundError):  # another node of this machine has removed the whole backup
         for leftover in _unfinished_in(backup):
@@ -237,7 +237,7 @@ class Snapshot:
             progress(slot)
 
     def sections(self, slots: range) -> dict[bytes, int]:
-        """Returns the hash of each section (integrity/contents.py) in these slots, by its prefix, in ascending order."""
+        """Returns the hash of each bucket's rows in each of these slots. The keys are slot and bucket prefix, and ascend."""
         assert self.manifest.contents is not None
         return sections_in(self.manifest.contents, slots)
 

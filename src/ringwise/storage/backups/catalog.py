@@ -62,7 +62,7 @@ def is_date(wall_ms: int) -> bool:
 
 
 def partial_state(document: Document, present: Collection[NodeId]) -> State:
-    """Returns the state of a backup that has the snapshots of only the `present` members."""
+    """Returns whether a backup of only the `present` members is PARTIAL, or still has ALL_WRITES that were acknowledged."""
     return State.PARTIAL if slots_at_risk(document, present) else State.ALL_WRITES
 
 

@@ -2,6 +2,8 @@
 
 RocksDB's manifest has the first and the last key of each SSTable. With one more edit, it lists only the SSTables that overlap the
 sections, and those with the engine's own keys. Such a database has the same rows in these sections as the whole one.
+
+A *section* is the rows of one bucket in one slot.
 """
 
 from __future__ import annotations

@@ -90,7 +90,10 @@ class FetchedFiles:
         self._is_stopped = True
 
     def _make_room(self, wanted: Collection[Path]) -> bool:
-        """Deletes files that no task holds until the `wanted` ones fit. Returns whether they fit, or are all held already."""
+        """Deletes files that no task holds, until the `wanted` files fit into the room.
+
+        Returns whether the caller may go on: the wanted files fit, or tasks hold all of them already.
+        """
         excess_bytes = sum(self._remote[path].size for path in {*self._kept, *wanted}) - self._room_bytes
         spare = [path for path in self._kept if not self._holders[path] and path not in wanted]
         spare.sort(key=lambda path: min(self._uses[path], default=inf))

@@ -109,9 +109,9 @@ def load_notes(directory: Path, node: NodeId) -> list[tuple[FlushNote, Path]]:
 
 
 def least_needed(notes: list[FlushNote], pinned: Container[int] = ()) -> FlushNote:
-    """Returns the note that is best discarded: the one with the fewest saved bytes. `notes` must ascend by epoch.
+    """Returns the note to discard first: in general, the note with the fewest saved bytes. `notes` must ascend by epoch.
 
-    A note's size is halved for each note that names the same buckets, so a test suite that often empties a bucket displaces
+    A note's size counts half for each other note of the same buckets, so a test suite that often empties a bucket displaces
     only its own notes. The last NEWEST_KEPT notes are never chosen, and those with a `pinned` epoch only as a last resort.
     """
     names = [tuple([each.label for each in note.buckets]) for note in notes]

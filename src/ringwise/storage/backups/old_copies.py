@@ -5,6 +5,8 @@
 
 Of equal sections, the reader takes this node's own. So a node fetches nothing while the owners had the same rows. A fetched
 section waits in a file, because it may have a collection that does not fit into memory.
+
+A *section* is the rows of one bucket in one slot.
 """
 
 from __future__ import annotations

@@ -3,7 +3,8 @@
 The tables of contents (integrity/contents.py) tell where a bucket has rows, and which snapshots have the same ones. Of equal
 copies of a section, one is read, and stands for all. So damage is found only in what the result depends on.
 
-A *run* is a short, sorted list of rows. A *source* of runs is a node's snapshot, or one of the two lists in `Unsettled`.
+A *section* is the rows of one bucket in one slot. A *run* is a short, sorted list of rows. A *source* of runs is a node's
+snapshot, or a list of *unsettled* writes, which have not reached the records of their keys yet (`Unsettled`).
 """
 
 from __future__ import annotations
@@ -130,9 +131,10 @@ def sources_of(
 
 
 def unsettled_in(backup: Backup, hints: Iterable[Hint], record_of: Callable[[Unsettled, bytes], bytes]) -> Unsettled:
-    """Returns the unsettled writes among a backup's `hints`.
+    """Returns the late writes and the pending Paxos changes that a backup keeps among its `hints`.
 
-    A transaction's changes count only if it has committed. To tell, `record_of` returns a row key's merged record, or b"".
+    The changes of a two-phase commit count only if it has committed. The function looks that up with `record_of`, which
+    returns a row key's merged record, or b"".
     """
     topology = Topology()
     topology.install(backup.document)
@@ -160,7 +162,7 @@ def unsettled_in(backup: Backup, hints: Iterable[Hint], record_of: Callable[[Uns
 
 
 def _commits(changes: list[bytes], live: Collection[bytes], record_of: Callable[[bytes], bytes]) -> set[bytes]:
-    """Finds the committed transactions among the pending `changes`, and returns the row keys of their decisions (R17)."""
+    """Returns which two-phase commits among the pending `changes` have committed, each as the row key of its decision (R17)."""
     commits = set()
     for intent in dict.fromkeys(filter(None, map(intent_in, changes))):
         decision = record_of(intent.row_key)
@@ -285,7 +287,7 @@ class BackupReader:
     def _merged_run(
         self, runs: Mapping[NodeId, Run], sources: Mapping[NodeId, Mapping[bytes, Section]], marks: Mapping[bytes, int]
     ) -> Run:
-        """Merges the runs of several sources for one range of keys. Most rows have equal copies, and pass unchanged."""
+        """Returns one sorted run with the merged record of each key in `runs`, which has each source's rows of one key range."""
         rows = list(chain.from_iterable(runs.values()))
         records = dict(rows)
         to_merge = {key for source in (_LATE, _PENDING) for key, _ in runs.get(source, ())}
@@ -330,10 +332,11 @@ class BackupReader:
         changes: list[bytes],
         mark: int,
     ) -> bytes:
-        """Merges the nodes' `copies` of a key with its `late` writes and its pending `changes`.
+        """Returns a key's record, merged from the nodes' `copies`, its `late` writes and its pending `changes`.
 
-        It returns b"" if a later value may have been evicted (S7): a majority of the evictable key's owners in some data
-        centre lacks the key, and no copy is newer than `mark`, the greatest stamp that the bucket has evicted.
+        In a `memory` bucket, it returns b"" if a newer value may have been evicted (S7). That is so if a majority of the
+        owners in some data centre lacks the key, and no copy is newer than `mark`, the greatest stamp that the bucket has
+        evicted.
         """
         topology = self._topology
         is_cached = is_memory_row(row_key) and all(map(is_evictable, copies.values()))
@@ -362,8 +365,8 @@ def _runs_between(engine: Engine, start: bytes, end: bytes) -> Iterator[Run]:
 def _depends_on_owners(key: bytes, stored: bytes) -> bool:
     """Returns whether the merge of a row depends on which nodes have it, even if all copies are equal.
 
-    Other nodes may have evicted a key of a `memory` bucket (S7). The copies of a record that needs settling have to be counted
-    (V10). The pages of a head have to be read from the snapshot of a node that has it.
+    That is so for a key of a `memory` bucket, which other nodes may have evicted (S7). It is also so for a Paxos acceptor's
+    state, whose copies have to be counted (V10), and for a head, whose pages are in its own node's snapshot.
     """
     return is_memory_row(key[_PREFIX]) or needs_settling(stored) or is_head(stored)
 

@@ -66,7 +66,7 @@ def prune(directory: Path, document: Document, newest: str, keep: Keep, warn: Ca
 
 
 def _daily(names: Sequence[str], days: int) -> list[str]:
-    """Returns, for each of the latest `days` days that have a backup, that day's backup which comes last in `names`."""
+    """Returns one backup for each of the latest `days` days that have backups. Within a day, the last one in `names` wins."""
     by_day = {_day_of(name): name for name in names}
     return sorted(by_day.values(), reverse=True)[:days]
 

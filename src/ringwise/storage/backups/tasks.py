@@ -125,7 +125,7 @@ def batches_of(runs: Iterator[Run], owners: Owners) -> Iterator[Batch | TaskRead
 
 
 def with_indexes(run: Run) -> Run:
-    """Returns these rows with each large collection indexed, as a running node keeps it.
+    """Returns these rows with each large collection converted to the B+trees in which a running node keeps it.
 
     Releases up to 0.4.0 stored a collection as one string, and a merged sorted set may lack the index of its scores.
     """
@@ -145,7 +145,7 @@ def with_indexes(run: Run) -> Run:
 def _divided(batch: RowBatch, owners: Owners, roots: defaultdict[NodeId, int]) -> Iterator[Batch]:
     """Splits a batch by owner, and yields the parts. Nodes that own the same slots of the batch share one part.
 
-    It also XORs the hashes of each node's rows into that node's entry in `roots`.
+    It also XORs the hashes of each node's rows into `roots`, which has what the task adds to each node's Merkle root.
     """
     sums = [0, *accumulate(_terms_of(batch), xor)]
     spans = _spans_of(batch)
@@ -173,7 +173,10 @@ def _terms_of(batch: RowBatch) -> list[int]:
 
 
 def _spans_of(batch: RowBatch) -> dict[int, slice]:
-    """Returns the slice of the batch's rows in each of its slots, in ascending order. A slot with only pages has an empty one."""
+    """Returns, for each slot of the batch in ascending order, the slice of `batch.keys` that belongs to the slot.
+
+    The slice is empty if the batch has only pages of large collections in that slot.
+    """
     spans = {int.from_bytes(each.key[:2]): slice(0, 0) for each in batch.pages}
     first = 0
     while first < len(batch.keys):

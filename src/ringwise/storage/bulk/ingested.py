@@ -147,7 +147,10 @@ class IngestedLayers:
         return self.new.records.get(slot, []) + self._frozen.records.get(slot, [])
 
     def has_rows(self, start: int, end: int, wanted: bytes) -> bool:
-        """Returns whether any `wanted` slot that the positions start <= position < end touch has unflushed ingested rows."""
+        """Returns whether unflushed ingested rows lie in a slot that overlaps the positions start <= position < end.
+
+        Only slots with a 1 in `wanted` count, or all slots if `wanted` is empty.
+        """
         if not self.slots or start >= end:
             return False
         slots = self.slots.intersection(range(*slots_of_range(start, end)))

@@ -165,9 +165,10 @@ class Ingestion:
         return taken
 
     def _toggle_term(self, row_key: bytes, state: bytes) -> None:
-        """XORs a received collection's Merkle hash into `staged_roots`. A second call thus takes the hash out again.
+        """Adds a received collection's hash to its slot's Merkle root in `staged_roots` by XOR. A second call removes the
+        hash.
 
-        The hash is there while the collection waits for `take_collections`.
+        `staged_roots` covers the collections that have arrived, and that `take_collections` has not handed out yet.
         """
         slot = slot_of_row(row_key)
         if root := self.staged_roots.pop(slot, 0) ^ term(row_key, state[CHECKSUM]):
@@ -177,7 +178,7 @@ class Ingestion:
 def _check_batch(engine: Engine, batch: RowBatch, prepared: _Prepared, log_offset: int, known_stamp: int) -> _Prepared:
     """Verifies a batch in a worker, compares it with the engine, and returns `prepared` with the results.
 
-    The results include those stamps of new rows that exceed `known_stamp`. Raises RecordDamaged for a malformed batch.
+    The stamps of new rows go to `prepared.stamps` if they exceed `known_stamp`. Raises RecordDamaged for a malformed batch.
     """
     try:
         groups = [group for group in groups_of(batch.keys, batch.records) if group.prefix in prepared.live]
@@ -233,10 +234,10 @@ def _rows_of_pages(collection: _Unfinished, pages: Pages) -> tuple[IngestedPages
 def _without_logged(
     reader: PageReader, group: Group, collections: dict[bytes, _Unfinished], prepared: _Prepared
 ) -> Group:
-    """Returns those rows of a group that may be stored without the commit log.
+    """Returns the group without the rows that cannot bypass the commit log, which it moves to `prepared`.
 
-    The head of one of the `collections` goes to `prepared.collections`. All remaining rows go to `prepared.others`, a damaged one
-    only with its checksum.
+    The head of one of the `collections` goes to `prepared.collections`. The other such rows go to `prepared.others`, where a
+    damaged record is replaced by its checksum.
     """
     is_cache = is_memory_row(group.prefix)
     if not is_cache and are_simple(group.records) and have_own_checksums(group.records):
@@ -256,9 +257,9 @@ def _without_logged(
 
 
 def _snapshot_of(reader: PageReader, collection: _Unfinished, sent: Generation, roots: Sequence[Page]) -> Snapshot:
-    """Returns the `Snapshot` from which a received collection loads its pages.
+    """Returns the object from which a received collection loads its pages.
 
-    Raises RecordDamaged if the number of pages that have arrived differs from the number in `sent`.
+    Raises RecordDamaged unless as many pages have arrived as `sent`, which comes from the collection's head, states.
     """
     if sent.pages != collection.pages:
         raise RecordDamaged("the last pages of a collection are missing")

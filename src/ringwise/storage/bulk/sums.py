@@ -53,7 +53,7 @@ class Group(NamedTuple):
 
 
 class Sum(NamedTuple):
-    """What the rows of a group add to a store: their summary, their lifetimes, and their greatest stamp."""
+    """What the rows of a group add to a store: their hashes and counts, their times of expiry, and their greatest stamp."""
 
     summary: SlotSummary
     lifetimes: dict[bytes, Lifetime]  # These rows, by row key, do not live for ever.
@@ -97,7 +97,7 @@ def may_pass_the_log(record: bytes) -> bool:
 
 
 def sum_up(group: Group) -> Sum:
-    """Computes the Merkle hashes, counts, lifetimes and greatest stamp of a group's rows, all of which count as new keys."""
+    """Computes the Merkle hashes, counts, times of expiry and greatest stamp of a group's rows, which all count as new keys."""
     _, _, keys, row_keys, records = group
     leaves = [0] * LEAVES
     terms = map(xxh3_64_intdigest, map(add, row_keys, map(_checksum_in, records)))

@@ -60,7 +60,10 @@ class WantedRows:
         return run[bisect_left(run, (start, b"")) :], min(following, self.end)
 
     def _read_groups(self, keys: KeyIterator, run: Run, size: int) -> tuple[bytes, int]:
-        """Appends rows to `run` until it is full or unwanted rows follow. Returns the key to continue at, and the new `size`."""
+        """Appends the iterator's rows to `run`, until the run is full or the iterator reaches a row that is not selected.
+
+        Returns the storage key at which to continue, and the run's new `size` in bytes.
+        """
         while keys.valid():
             stored = keys.key()
             group = self._first_group(stored)
@@ -82,7 +85,7 @@ class WantedRows:
         return self.end, size
 
     def _first_group(self, stored: bytes) -> bytes:
-        """Returns the slot and bucket prefix of the first selected rows at or behind the key `stored`, or else `self.end`."""
+        """Returns the key prefix of the first selected slot and bucket from the storage key `stored` on, or `self.end`."""
         at = bisect_left(self._slots, stored[:2])
         if at < len(self._slots) and self._slots[at] == stored[:2]:
             bucket = bisect_left(self._prefixes, stored[2:_GROUP_BYTES])

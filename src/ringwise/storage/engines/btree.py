@@ -465,8 +465,8 @@ def decode_entry(short: bytes, value: bytes) -> tuple[bytes, bytes]:
 def _open(path: Path, read_only: bool) -> lmdb.Environment:
     """Opens the LMDB with a memory map that is larger than the disk, and takes address space but no memory.
 
-    Under `ulimit -v`, or with 39-bit addresses, the map gets a quarter of the largest possible size, or more if the file could
-    not otherwise double.
+    If address space is short, as under `ulimit -v`, the map gets a quarter of the largest possible size. It gets more if the
+    file would otherwise have no room to double.
     """
     wanted = size = max(MAP_BYTES, 2 * shutil.disk_usage(path).total)
     file = path / DATA_FILE
@@ -485,7 +485,7 @@ def _open(path: Path, read_only: bool) -> lmdb.Environment:
 def _is_scattered(changes: Pairs) -> bool:
     """Returns whether a transaction's sorted rows span at least TRANSACTION_SLOTS slots, so that it should be committed.
 
-    The result is False unless the number of rows is a multiple of SCATTERED_ROWS.
+    It checks only at every SCATTERED_ROWS-th row, and returns False in between.
     """
     if len(changes) % SCATTERED_ROWS:
         return False

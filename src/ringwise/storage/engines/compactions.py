@@ -104,10 +104,11 @@ class Compactions:
                 self._db.compact_range(key, key, self._manual)
 
     def keep_in_level_0(self, first: bytes, last: bytes) -> None:
-        """Keeps the next ingested SSTable with the keys first..last in level 0, if it would land directly above a large level.
+        """Makes the next ingested SSTable, with the keys first..last, land in level 0 if it would overlap too much data lower
+        down.
 
-        There, its compaction would rewrite that whole level at once. RocksDB puts an ingested file above the topmost level with a
-        key in the file's range, so a deletion in that range is enough.
+        Directly above a large level, the file's compaction would rewrite that whole level at once. RocksDB puts an ingested
+        file above the topmost level with a key in the file's range, so this method deletes an absent key in that range.
         """
         if self._levels().bytes_below(first, last) > self._sizes.compaction_bytes:
             self._delete_absent_key(first)

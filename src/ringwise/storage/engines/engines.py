@@ -110,7 +110,10 @@ class Engines:
         return max(0, size - self.table_bytes)
 
     def linked_bytes(self) -> int:
-        """Returns the size of the SSTables that a snapshot shares, whose space no compaction frees. Call it in a worker."""
+        """Returns the size of the SSTables that are hard-linked into a snapshot, so that no compaction frees their space.
+
+        Call it in a worker.
+        """
         size = 0
         for table in self._btree_path.with_name(LSM_DIRECTORY).glob("*.sst"):
             with suppress(FileNotFoundError):  # It has been compacted meanwhile.
@@ -328,7 +331,7 @@ class _Writer:
 
 
 def encode_journal(runs: Collection[Pairs]) -> Iterator[bytes]:
-    """Yields the bytes of a journal: a numbered entry in the log's format for each run, and an empty run to mark the end."""
+    """Yields the bytes of a journal: a numbered entry in the log's format for each list of rows, and an empty one as the end."""
     for number, run in enumerate([*runs, []]):
         payload = msgspec.msgpack.encode(run)
         yield header(payload, number, 0) + payload

@@ -433,7 +433,8 @@ class LsmEngine:
     ) -> dict[bytes, bytes]:
         """Returns the ascending rows of metadata that each flush writes last.
 
-        They hold the two offsets and the stamp, any key ranges lost to damage, and any table of record sizes.
+        They hold the arguments, any key ranges lost to damage, and any table of record sizes. `btree_offset` is the log
+        offset of the last flush that had rows for the engine `btree`.
         """
         lost = [*self.damage.lost, *newly_lost]
         meta = _meta.pack(FORMAT if lost else _WHOLE_FORMAT, log_offset, stamp) + btree_offset.to_bytes(8, "big")
@@ -510,7 +511,7 @@ class LsmEngine:
         return False
 
     def _may_list(self, staged: Collection[Path]) -> bool:
-        """Returns whether the manifest on the disk may list the staged files of an ingestion that has failed."""
+        """Returns whether RocksDB's manifest may list the `staged` SSTables although their ingestion has failed."""
         try:
             if removed_tables(self._path, staged):
                 return True
@@ -650,8 +651,10 @@ class LsmEngine:
 
 @contextmanager
 def _links_to(path: Path) -> Iterator[str]:
-    """Provides a temporary directory with symbolic links to a RocksDB's files, because rocksdict writes its config file even when
-    it opens a database read-only. Staged files stand in for the SSTables that a failed ingestion has removed.
+    """Provides a temporary directory with symbolic links to a RocksDB's files, in which to open the database read-only.
+
+    rocksdict would otherwise write its config file into the original. If a failed ingestion has removed an SSTable that the
+    manifest lists, the link leads to the flush's own copy (staged_tables.py).
     """
     with TemporaryDirectory(prefix="ringwise-") as directory:
         for file in path.absolute().glob("*"):

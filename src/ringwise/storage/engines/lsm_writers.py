@@ -102,8 +102,8 @@ class LsmWriter:
     def _ends_range(self, records: Sequence[tuple[bytes, bytes]]) -> bool:
         """Returns whether `records` should begin a new SSTable. Call it for all rows of the flush in order.
 
-        The summaries get a file of their own after much data from a narrow range of slots, as when slots move here (T4). The file
-        with the data then overlaps few others, so RocksDB puts it into a deep level at once.
+        That is so where the summaries begin, if much data from a narrow range of slots came before, as when slots move here
+        (T4). Without the summaries, the data's file overlaps few others, so RocksDB puts it into a deep level at once.
         """
         if not records or records[0][0] < SUMMARY_KEYS:
             self._slots += [int.from_bytes(key[:2]) for key, _ in (*records[:1], *records[-1:])]

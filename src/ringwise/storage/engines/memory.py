@@ -84,7 +84,7 @@ class MemoryBucket:
         return None if self.has_other_rows[slot] or slot >= self.loaded_upto >> POSITION_BITS else b""
 
     def row_keys(self, slot: int) -> list[bytes]:
-        """Returns the keys of all entries in the shard of `slot`. The list includes keys of the other slots in that shard."""
+        """Returns the row keys of the entries in `slot`, mixed with those of the other slots that share its dictionary."""
         return list(self._shards[slot % SHARDS])
 
     def use(self, slot: int, row_key: bytes) -> None:
@@ -170,7 +170,10 @@ class MemoryEngine:
         self._loading = 0  # the listing and the reads of a page that are under way
 
     def set_buckets(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:
-        """Sets which buckets exist, by prefix. A new one loads its snapshot, unless it is `fresh` and so has no rows yet."""
+        """Sets which `memory` buckets exist, and their `rules`, by prefix.
+
+        An added bucket loads its rows from the disk in the background, unless it is in `fresh` and so has no rows yet.
+        """
         self._ended += [self.buckets.pop(prefix) for prefix in list(self.buckets) if prefix not in rules]
         for prefix, each in rules.items():
             if prefix not in self.buckets:

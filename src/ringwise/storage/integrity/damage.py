@@ -62,7 +62,10 @@ class Damage:
                 raise _unknown(each)
 
     def check_walk(self, live: Collection[bytes], start: int, end: int, wanted: bytes) -> None:
-        """Raises BlockDamaged if `Engine.rows` with these arguments touches a slot of a lost range. Hints never raise."""
+        """Raises BlockDamaged if a walk over the positions start <= position < end touches a `wanted` slot of a lost range.
+
+        `live` has the prefixes of the walk's buckets. A walk over hints alone never raises.
+        """
         if self.lost and any(prefix != HINTS.prefix for prefix in live):
             first, last = slots_of_range(start, end)
             for each in self.lost:

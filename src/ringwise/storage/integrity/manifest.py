@@ -177,7 +177,10 @@ def _parts(manifest: bytes) -> Iterator[bytes]:
 
 
 def _read_description(stream: BytesIO) -> dict[int, bytes]:
-    """Reads past a new SSTable's size, its first and last key and two sequence numbers, and returns its fields by their tags."""
+    """Reads the part of an edit that describes an added SSTable, and returns its optional fields by their tags.
+
+    It skips the fixed fields before them: the size, the first and the last key, and two sequence numbers.
+    """
     for read in _read_number, _read_string, _read_string, _read_number, _read_number:
         read(stream)
     fields = {}

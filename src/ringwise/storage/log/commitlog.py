@@ -142,7 +142,8 @@ class CommitLog:
     def sync(self, start: StartSync | None = None) -> None:
         """Begins to sync all that was appended, unless a sync is under way or there is nothing to sync.
 
-        `start` has the kernel sync the file. A worker syncs instead if `start` declines, or if an earlier segment is unsynced.
+        The function `start` asks the kernel for an asynchronous sync. A worker syncs instead if `start` is None or returns
+        False, or if an earlier segment is unsynced.
         """
         if self._full_files:  # until they are synced and closed, their space cannot be freed
             is_due = self.failed is None or self.waits_for_room

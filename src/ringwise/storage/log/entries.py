@@ -114,9 +114,9 @@ def _entry_behind_gap(data: bytes, file_offset: int, offset: int) -> Entry | Non
 
 
 def _torn_entry_at(data: bytes, file_offset: int, offset: int) -> _TornEntry | None:
-    """Returns the torn entry that a power cut may have left at `file_offset`, or None if the bytes cannot be one.
+    """Returns the torn entry that a power cut may have left at `file_offset`, or None if the bytes there cannot be one.
 
-    They can if they begin with a header that states `offset`, or if that header would overlap an unwritten sector of zeros.
+    A torn entry has a header that states the expected log `offset`, or its header overlaps a sector of zeros.
     """
     if file_offset + HEADER_BYTES > len(data):
         return None

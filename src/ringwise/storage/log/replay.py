@@ -99,9 +99,10 @@ class Replay:
         self.size_bytes += len(chunk)
 
     def summarized(self) -> dict[bytes, bytes]:
-        """Returns the record that the stored summaries count, by row key, for each key where the engine may return another.
+        """Returns, by row key, the records that the stored summaries describe, where these may differ from the engine's
+        records.
 
-        These are the keys of an unfinished flush, and the replayed keys of dropped slots, which count as absent.
+        That concerns the keys of an unfinished flush, and the replayed keys of dropped slots, whose record here is b"".
         """
         is_dropped = self._is_dropped
         if is_dropped is None:
@@ -146,7 +147,7 @@ class Replay:
         return state is not None
 
     def _patch_again(self, row_key: bytes) -> None:
-        """Applies the kept patches of a key, until none fits its record."""
+        """Retries the patches of a key that wait for their base, until none of the remaining ones fits the key's record."""
         changes = 1
         while changes:
             changes = 0
@@ -184,9 +185,9 @@ class Replay:
 
 
 def _was_evicted(present: bytes, record: bytes, is_delta: bool) -> bool:
-    """Returns whether a key of a `memory` bucket is absent after the logged `record`, and so counts as evicted.
+    """Returns whether the logged `record` leaves a key of a `memory` bucket absent, so that the key counts as evicted.
 
-    That is so after a removal, or a delta without a `present` record. A linearizable key is never evicted.
+    That is so if `record` is a removal, or a delta for a key without a `present` record. A linearizable key is never evicted.
     """
     if is_linearizable(present) or is_linearizable(record):
         return False

@@ -33,7 +33,10 @@ class BucketPurges:
         self._is_due = False
 
     def set_void(self, void: Ranges, may_have_rows: bool) -> None:
-        """Sets the ranges of prefixes to purge, unless `void` is empty. While a bucket is held, the purge waits for `release`."""
+        """Sets the ranges of bucket prefixes to purge, and begins the purge if the store `may_have_rows` in them.
+
+        An empty `void` keeps the earlier ranges. While a bucket is held, the purge waits for `release`.
+        """
         if void:
             self._void = void
             has_failed = self.running is not None and self.running.is_paused

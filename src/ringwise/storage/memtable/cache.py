@@ -128,9 +128,9 @@ class RecordCache:
                 self._evict(shard)
 
     def pass_by(self, slot: int, records: dict[bytes, bytes]) -> None:
-        """Updates those flushed records of one slot whose keys are cached or pinned already, and caches no others.
+        """Lets the flushed records of one slot bypass the cache: it updates only the keys that are cached or pinned already.
 
-        It calls `on_evicted` with one row key of each bucket.
+        The records count as evicted, so it calls `on_evicted` with one row key of each bucket.
         """
         shard = self._shards[slot % self.shard_count]
         pinned = self.pinned

@@ -113,9 +113,11 @@ class ColdReads:
         return True
 
     def read_now(self, slot: int, row_key: bytes, keep: bool = True, known: bytes = b"") -> bytes | None:
-        """Returns a record if the event loop can read it quickly, or None if it needs `load`. With `keep`, it is cached.
+        """Returns a record if the event loop can read it quickly, or None if it needs `load`. With `keep`, the record is
+        cached.
 
-        If `known` begins with a large collection's checksum, only the checksum may be returned, which saves decoding.
+        `known` is a record that the caller has already. If it is the same large collection, only the checksum may be
+        returned.
         """
         # hot path
         if row_key in self._callbacks or self._now_keys >= NOW_KEYS_MAX:  # B1: earlier operations come first

@@ -56,7 +56,10 @@ class DroppedRows:
         return (lambda slot, row_key: slots[slot] == 1 and is_void(row_key)) if slots else None
 
     def freeze(self) -> Pairs:
-        """Returns the row in which a beginning flush stores what is hidden, its deletion, or [] if neither is needed."""
+        """Returns the rows that a beginning flush has to write, so that the engine remembers what is hidden.
+
+        That is this module's row, or its deletion once there is nothing to remember, or no row at all.
+        """
         was_stored = self._is_stored
         self._is_stored = bool(self.slots or self.unreclaimed_bytes)
         if self._is_stored:

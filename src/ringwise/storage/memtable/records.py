@@ -243,7 +243,10 @@ class Records:
     def _note_written(
         self, slots: Iterable[int], row_keys: Iterable[bytes], before: Iterable[bytes], records: Iterable[bytes]
     ) -> None:
-        """Appends writes to the summaries' journal of changes, except for rows whose writes are put aside (summaries.py)."""
+        """Reports writes to the summaries, by appending each row's old and new record to their journal of changes.
+
+        It skips the rows whose repeated writes the summaries will later take as one change (summaries/summaries.py).
+        """
         # hot path
         if self._aside:
             is_new = list(map(not_, map(self._aside.__contains__, row_keys)))
@@ -263,7 +266,8 @@ class Records:
     ) -> tuple[bytes, bytes] | None:
         """Returns the row's (old, new) records if it can take `record` from another node without a merge, and otherwise None.
 
-        `listed` is the memtable's record, which does not match `base`, or _UNLISTED if the row may be elsewhere.
+        This is the slow path of `replace_many`. `listed` is the row's record in the memtable, whose checksum is not `base`,
+        or _UNLISTED if the row has to be looked up outside the memtable.
         """
         # hot path
         found = self._find_older(slot, row_key) if listed is _UNLISTED else listed
@@ -529,9 +533,9 @@ class Records:
         return {row_key: self._peek(slot, row_key) for row_key in sorted(found)}
 
     def _older_of(self, slot: int, row_key: bytes, base: bytes | None) -> bytes:
-        """Returns the record that a `put` replaces when the memtable lacks the row, or b"" if memory has none.
+        """Returns the record that a `put` replaces when the memtable lacks the row, or b"" if memory has no such record.
 
-        The summaries cannot subtract a record that is only on disk. So if the disk may have one, they are rebuilt for the slot.
+        If the replaced record may be only on disk, the summaries cannot subtract it, so the scrub is told to redo the slot.
         """
         record = self._find_older(slot, row_key)
         if record is None and base != b"" and not row_key.startswith(HINTS.prefix):  # hints are removed unread

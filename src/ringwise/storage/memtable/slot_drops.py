@@ -133,7 +133,8 @@ class SlotDrops:
         return bool(self._slots_with_rows(compress(range(ALL_SLOTS), slots), self._dropped.ranges))
 
     def begin_flush(self, is_checkpoint: bool, staged: Collection[int]) -> None:
-        """Carries out the requested drop as a flush begins, unless that flush is a checkpoint. All rows must be settled.
+        """Carries out the requested drop as a flush begins, unless that flush is a checkpoint. The summaries must be up to
+        date.
 
         If the memtable has rows of the requested slots, the drop waits for one more flush, and then leaves out the slots that
         still have some. It also leaves out the `staged` slots, which have unfinished writes outside the memtable.
@@ -172,7 +173,7 @@ class SlotDrops:
     def end_reclaiming(self, has_succeeded: bool) -> bool:
         """Notes that the engine's rewrite of its files has ended, and returns whether it has freed space of dropped slots.
 
-        If so, the caller has to flush, which stores that fact.
+        If so, the caller has to flush, which stores how much of their space is still to be freed.
         """
         size_bytes = self._reclaiming_bytes * has_succeeded
         self._reclaiming_bytes = 0
@@ -184,7 +185,7 @@ class SlotDrops:
     def _weigh(self, request: _Request, slots: Sequence[int]) -> Iterator[None]:
         """Notes the size of one slot after another in `request.sizes`, and yields after each.
 
-        It stops early once the noted slots have BTREE_BYTES_MAX in the B-tree.
+        It stops early once these slots together have BTREE_BYTES_MAX in buckets of the engine `btree`.
         """
         btree_bytes = 0
         for slot in slots:

@@ -47,7 +47,10 @@ class FreeList:
     """The free list as the last flush has stored it, with what the scrub has added since."""
 
     def __init__(self, engine: Engine, replayed: Fork, now_ms: float) -> None:
-        """Loads the list. Replayed collections may need any of its pages, so these stay while `replayed` is referenced."""
+        """Loads the list from the engine. No page on it is deleted while something refers to the token `replayed`.
+
+        The reason is that the collections which the start has replayed from the log may need any of these pages.
+        """
         try:
             rows = engine.summaries(KEY, KEY + b"\0", 1)
         except ReadFailed:  # a node with a damaged disk has to start. Such heads are then lost records (writer.py)
@@ -68,7 +71,10 @@ class FreeList:
         return {int.from_bytes(each.prefix[:2]) for each in self.freed if isinstance(each.pin(), Fork)}
 
     def rows_for(self, freed: Collection[FreedPages]) -> Pairs:
-        """Returns the row with which a flush stores `freed` as the free list, its deletion, or [] if neither is needed."""
+        """Returns the rows that a flush writes to make `freed` the stored free list.
+
+        That is one row with the list. For an empty list it is the row's deletion, or nothing if the list was empty before.
+        """
         if not freed:
             return [(KEY, b"")] if self.freed else []
         return [(KEY, msgpack.encode([(each.prefix, each.numbers.words) for each in freed]))]
@@ -91,7 +97,7 @@ class NextFreeList:
                 self._kept[each.prefix].append(each)
 
     def end_of(self, prefix: bytes) -> int:
-        """Returns a number above those of all pages with this prefix that are on the free list, or that this flush writes."""
+        """Returns a page number above all that the free list and this flush use for the collection with this prefix."""
         return self._ends[prefix]
 
     def reserve(self, storage_keys: Iterable[bytes]) -> None:
@@ -112,14 +118,15 @@ class NextFreeList:
             self._kept[prefix].append(FreedPages(prefix, numbers, weakref.ref(pin), self._now_ms))
 
     def renew(self, prefix: bytes) -> None:
-        """Restarts the time limit of the listed pages with this prefix, because their collection is still being built."""
+        """Keeps the free pages with this prefix for another KEPT_MS_MAX, because their collection is still being built."""
         for each in self._kept[prefix]:
             each.freed_ms = self._now_ms
 
     def take(self, numbers: PageSet, snapshot: StoredSnapshot) -> None:
         """Takes these pages off the free list, because the newly stored version `snapshot` of their collection uses them.
 
-        Older states in memory may still read these pages. So each state gets a reference to `snapshot`, which keeps them.
+        Older states in memory may still read these pages. So they get a reference to `snapshot`, and no page of it is deleted
+        while they exist.
         """
         for each in self._kept.pop(snapshot.prefix):
             if (pin := each.pin()) is not None:

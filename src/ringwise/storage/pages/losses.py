@@ -37,7 +37,7 @@ class LostCollections:
         self._on_lost = on_lost
 
     def judge_faults(self) -> None:
-        """Declares each record lost that needs a page which was found damaged since the last call.
+        """Goes through the pages that could not be read since the last call, and marks each record that needs one as lost.
 
         After an I/O error, or if the present record no longer needs the page, it only has the slot's summaries rebuilt.
         """
@@ -62,9 +62,10 @@ class LostCollections:
         self._on_lost(slot, row_key)
 
     def freeze(self, tables: Tables) -> dict[bytes, int]:
-        """Returns the slot of each lost record by row key, for the flush of `tables` that begins now.
+        """Returns the lost records that the beginning flush has to store as damaged, as the slot of each by its row key.
 
-        Afterwards, a record no longer counts as lost if `tables` has its replacement, or if its bucket was emptied.
+        A record then stops counting as lost if the flushed memtable `tables` has its replacement, or if its bucket was
+        emptied.
         """
         slots = {}
         for key in sorted(self._reader.lost):

@@ -1,4 +1,4 @@
-"""A set of the pages of one generation, as a sparse bitmap: all pages of a gigabyte take some hundred kilobytes."""
+"""A set of the pages of one collection, as a sparse bitmap: all pages of a gigabyte take some hundred kilobytes."""
 
 from __future__ import annotations
 

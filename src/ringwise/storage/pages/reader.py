@@ -110,7 +110,8 @@ class StoredSnapshot(Snapshot):
     def load_to_change(self, reference: Reference) -> Page:
         """Returns a page that the caller is about to copy and change.
 
-        The copy will replace the page. So the page is cached only if its read is slow, as the caller may then start over.
+        The copy will replace the page, so caching the page is usually useless. It is cached only if the read is too slow for
+        the event loop, because the caller may then start over and ask again.
         """
         # hot path
         key = self.prefix + reference[:NUMBER_BYTES]
@@ -157,7 +158,7 @@ class StoredSnapshot(Snapshot):
                 continue
 
     def read_all(self) -> Iterator[Page]:
-        """Yields every page below the roots, read from the engine and not from the cache. Raises PageUnreadable."""
+        """Yields every stored page of the collection, read from the engine and not from the cache. Raises PageUnreadable."""
         waiting = [root for root in self.roots if isinstance(root, Branch)]
         while waiting:
             for child in waiting.pop().children:
@@ -173,7 +174,10 @@ class StoredSnapshot(Snapshot):
         return page
 
     def _read_encoded(self, key: bytes, reference: Reference, row: bytes | None) -> bytes:
-        """Returns the verified, encoded page from `row`, or else from the engine. Raises PageUnreadable and PageCold."""
+        """Returns a page's bytes after verifying their checksum. It reads the page's `row` from the engine if `row` is None.
+
+        Raises PageUnreadable and PageCold.
+        """
         try:
             if row is None and (row := self.reader.row_now(key)) is None:
                 row = self._wait_for(key, reference)

@@ -112,7 +112,7 @@ class PageScrub:
             self._unnamed.append(FreedPages(prefix, numbers))
 
     def _generations(self, start: bytes, end: bytes) -> Generator[int, None, set[bytes]]:
-        """Returns the distinct storage keys of the pages from `start` to `end`, without their page numbers."""
+        """Finds the generations with pages from the key `start` to `end`, and returns the prefix of each one's storage keys."""
         prefixes = set()
         while rows := self._engine.scan(start, end, 1):
             prefixes.add(prefix := rows[0][0][:-NUMBER_BYTES])

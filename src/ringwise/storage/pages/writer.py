@@ -62,7 +62,7 @@ def as_one_row(record: bytes, may_page: bool) -> bytes:
 
 
 class _AllPages:
-    """A set that contains every page, even those below a branch that cannot be read."""
+    """A set that contains every page. It stands for the freed pages when a new record keeps no page of the old record."""
 
     def __contains__(self, _reference: object) -> bool:
         return True
@@ -93,10 +93,10 @@ class _PageWriter:
             return None
 
     def _write(self, trees: Sequence[Tree], unique: bytes, token: object = None) -> tuple[Generation, list[Page]]:
-        """Numbers the new pages of the trees, and adds them to `pages`. Returns the generation and the roots to store.
+        """Numbers the new pages of the B+trees, and adds them to `pages`. Returns the generation and the root pages to store.
 
-        A new generation is named by a hash that includes `unique`. With a `token`, each written page in memory is tagged with it
-        and with its reference, so that later states can tell that the page is stored.
+        If a generation begins, `unique` goes into the hash that names it. With a `token`, each written page in memory is
+        tagged with the token and with its stored reference, so that later states can tell that the page is stored.
         """
         own = self._own
         stored = self._stored
@@ -233,9 +233,10 @@ class CollectionWriter(_PageWriter):
         return heads.encode_head(self.record, self._trees, generation)
 
     def _take_below(self, page: Page, free: PageSet) -> None:
-        """Collects the stored pages below `page`: in `_taken` if they are on the `free` list, and otherwise in `_kept`.
+        """Finds the stored pages that the new record uses below `page`, and notes which of them must leave the `free` list.
 
-        It does not descend below a page that is not free, since that page's whole subtree belongs to the stored record.
+        These go to `_taken`, and the others to `_kept`. Nothing below a kept page is free, so the search does not descend
+        there.
         """
         if isinstance(page, Leaf):
             return
@@ -250,9 +251,9 @@ class CollectionWriter(_PageWriter):
                 self._kept.add(child)
 
     def _unkept(self, page: Page) -> Iterator[Reference]:
-        """Yields the stored pages below `page` that the new record no longer uses, as references.
+        """Yields references to the stored pages below `page` that the new record no longer uses.
 
-        The pages that it still uses are removed from `_kept`.
+        `_kept` has the pages that the new record still uses. The search removes those that it meets from that set.
         """
         if self._stored is None or isinstance(page, Leaf):
             return

@@ -110,7 +110,10 @@ class BucketSummary(BucketTree):
         self._stale.update(self.entries)
 
     def end(self) -> None:
-        """Discards all entries of a void bucket. The next flush deletes their rows, and a running one still sees them."""
+        """Discards all entries, because the bucket was emptied or dropped.
+
+        The next flush deletes their rows from the engine. A running flush still sees the entries.
+        """
         self.rewrite()
         super().__init__()
         self.packed_counts = []
@@ -151,7 +154,10 @@ class FrozenBucket:
             self._kept[slot] = self._numbers[entry], hashes and hashes[:], self._roots[entry], self._counts[entry]
 
     def to_flush(self, slot: int) -> tuple[bytes, int, int]:
-        """Returns a slot's encoded leaves, root and packed counts. If the slot was and still is empty, its entry is freed."""
+        """Returns what the flush stores for a slot: its encoded Merkle leaves, its root and its packed counts.
+
+        If the slot was empty when the flush began and has not changed since, its entry is freed.
+        """
         # hot path
         if slot in self._kept:
             numbers, hashes, root, counts = self._kept[slot]

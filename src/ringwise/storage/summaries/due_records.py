@@ -108,9 +108,10 @@ class DueRecords:
     def _judge_all(
         self, question: DueQuestion, row_keys: Sequence[bytes], then: Callable[[list[Verdict]], None]
     ) -> None:
-        """Judges the records of these rows, from memory or in a worker, and calls `then` with the verdicts.
+        """Decides for each of these rows whether its record can be collected, and calls `then` with the verdicts.
 
-        The rows must be settled (summaries.py). It remembers enough of each dead record to save a second read (remains.py).
+        A worker reads the records that memory lacks. The summaries must include the rows' latest writes. Enough of each dead
+        record is remembered to save a second read (remains.py).
         """
         slots = list(map(slot_of_row, row_keys))
         known = self._summaries.remains
@@ -192,10 +193,11 @@ class DueRecords:
         return verdict
 
     def _note_expired(self, verdicts: list[Verdict], is_flushed: bool) -> list[tuple[bytes, int]]:
-        """Updates the notes of expired keys (expired.py) from the verdicts, except for records that have changed since.
+        """Updates the notes of the expired keys whose records stay (expired.py), from the verdicts on records that have not
+        changed.
 
-        With `is_flushed`, a flush has ended since the read, so a record that is not in memory may have changed unseen.
-        Returns (row key, 0) for each such record that had expired, which the caller has to check again.
+        Returns (row key, 0) for each expired record that the caller has to check again, because it may have changed unseen.
+        That is so if the record is not in memory, and a flush has ended since its read (`is_flushed`).
         """
         summaries = self._summaries
         if not summaries.expired.count:

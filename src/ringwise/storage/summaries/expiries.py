@@ -59,7 +59,8 @@ class Expiries:
     def note(self, row_key: bytes, due_before_ms: int, life: Lifetime) -> None:
         """Schedules a check for when a just written key or one of its fields expires, if key events watch the key's bucket.
 
-        No new check is needed if the old record's entry, at `due_before_ms`, is still ahead and not after the key's expiry.
+        `due_before_ms` is the time of the key's earlier entry in the expiry index. That entry is enough for the key's own
+        expiry if the search has yet to reach it, and it is not too late.
         """
         if row_key[:BUCKET_NUMBER_BYTES] not in self._buckets:
             return

@@ -106,13 +106,17 @@ class KeyExpiryIndex:
         entries[row_key] = None
 
     def park(self, row_key: bytes, dead_ms: int) -> None:
-        """Adds an entry for a dead record that is due at once. Its time comes from the key's hash, so repeated entries merge."""
+        """Adds an entry for a dead record to the index of parked records, due at once.
+
+        The entry's time, far in the past, comes from the key's hash. So a key that is parked twice gets the same time again.
+        """
         self.add(row_key, min(dead_ms, 1000 * (xxh3_64_digest(row_key)[0] % PARKED_SECONDS)))
 
     def needs_entry(self, life: Lifetime, before_ms: int) -> bool:
         """Returns whether a written record needs a new entry. `before_ms` is the due time of the record that it replaces.
 
-        It does if it is due earlier, if it stays long after its key has expired, or if the old entry may have been parked.
+        An entry is needed if the new record is due earlier, if it will stay long after its key expires, or if the old entry
+        may have been parked.
         """
         return (
             life.due_ms < before_ms
@@ -197,7 +201,11 @@ class KeyExpiryIndex:
         return row_keys, _key_of(self._kind, first)
 
     def read(self, start: bytes, last: int, limit: int) -> Page:
-        """Reads about `limit` entries from the engine, from the row `start` up to the second `last`. It may wait for the disk."""
+        """Reads about `limit` entries from the engine, from the key `start` up to the second `last`. It may wait for the
+        disk.
+
+        Returns the due row keys, the keys of the index rows that have them, and the `start` of the next read, or None.
+        """
         row_keys: list[bytes] = []
         keys: list[bytes] = []
         rows = min(ROWS_AT_ONCE, limit // ROW_KEYS + 3)

@@ -108,7 +108,7 @@ class Listings:
         return self._walks.add(Walk(live, start, end, limit, b"", partial(page.answer, then), page=page))
 
     def records_in(self, slot: int) -> int:
-        """Returns the number of records that the buckets of the Merkle tree have in a slot, from the counts."""
+        """Returns the number of records in a slot, from the summaries' counts. Only the buckets in the Merkle tree count."""
         buckets = map(self._summaries.buckets.__getitem__, self._summaries.tree.buckets)
         return counts.unpack(sum(each.counts[slot] for each in buckets if slot in each.entries)).records
 

@@ -80,7 +80,7 @@ class KnownRemains:
             self._make_room()
 
     def take_gone(self, row_keys: Iterable[bytes]) -> set[bytes]:
-        """Returns those of the row keys that are cached as gone, and removes them from the cache."""
+        """Returns those of the row keys that are remembered as gone, and then forgets them."""
         taken = self.gone.intersection(row_keys)
         self.gone -= taken
         self._gone_bytes -= _gone_size(taken)

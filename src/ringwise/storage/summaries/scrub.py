@@ -162,9 +162,11 @@ class Scrub:
         self._page_keys = max(1, min(PAGE_KEYS, fitting, 4 * self._page_keys))
 
     def _replace(self, slots: range, found: dict[int, dict[bytes, SlotSummary]]) -> None:
-        """Replaces the summaries of these slots by those that were `found`, and marks them as known and ready.
+        """Replaces the summaries of these slots by those that the scrub has `found` in the records, and marks the slots as
+        ready.
 
-        A slot with a damaged record keeps a known summary, which still has the hash and the counts from before the damage.
+        A slot with a damaged record keeps its summary, unless that is unknown: it has the hash and counts from before the
+        damage.
         """
         summaries = self._summaries
         unknown = self._summaries.unknown
@@ -198,7 +200,7 @@ class Scrub:
         self._pass_on(slot, slot + 1)
 
     def _pass_on(self, first: int, end: int) -> None:
-        """Notes that the slots first <= slot < end were read. If the pass had reached one of them, it goes on at `end`."""
+        """Advances the pass to the slot `end`, if its next slot is among the slots first <= slot < end, which were just read."""
         if first <= self._slot < end and self._is_pass_due():
             self._is_wanted &= bool(self._slot)
             self._slot = end % ALL_SLOTS

@@ -172,7 +172,10 @@ class Summaries:
                 self.tree.roots[slot] ^= change.root
 
     def add_ingested(self, slot: int, prefix: bytes, change: SlotSummary, lifetimes: Mapping[bytes, Lifetime]) -> None:
-        """Adds the summary of new rows that bypass the memtable. `lifetimes` has those that are deleted or will expire."""
+        """Adds the hashes and counts of ingested rows to a bucket's summary in a slot, and updates the expiry index.
+
+        `lifetimes` says, for each of these rows that is deleted or will expire, when its key ends.
+        """
         self.add(slot, prefix, change)
         if self.scrubbed_upto >> POSITION_BITS == slot:
             self._begin_scrubbed_slot()
@@ -239,9 +242,9 @@ class Summaries:
     def with_keys(self, prefix: bytes, start: int, end: int, limit: int) -> tuple[bytearray, int, dict[int, int]]:
         """Finds the slots between two positions that a scan has to read, because the bucket may have existing keys there.
 
-        Returns a byte for each slot (1: read it), the position at which the search has stopped, after `limit` such slots at
-        most, and the Merkle root of each skipped slot that has only dead records. Slots are skipped only if most of the
-        bucket's records are dead, and never in a `memory` bucket. Otherwise the bytes are empty.
+        It returns a byte for each slot (1: read it), the position at which it has stopped, and the Merkle root of each
+        skipped slot that has only dead records. It stops after `limit` slots to read. The bytes are empty, so that no slot is
+        skipped, unless most of the bucket's records are dead. They are always empty for a `memory` bucket.
         """
         bucket = self.buckets.get(prefix)
         expired = self.expired.by_slot(prefix)
@@ -451,7 +454,10 @@ class Summaries:
         return len(record)
 
     def _lifetime_or_guess(self, slot: int, record: bytes) -> Lifetime:
-        """Returns a collection's lifetime. If that needs the disk, it guesses "for ever", and leaves the slot to the scrub."""
+        """Returns when a collection's key ends, and when its record can be collected.
+
+        If only the disk can tell, it guesses "never", and has the scrub rebuild the slot's summaries.
+        """
         if (life := quick_lifetime(record)) is None:
             self.doubt(slot)
         return life or FOR_EVER

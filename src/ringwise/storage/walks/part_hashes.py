@@ -1,6 +1,6 @@
 """Hashes the equal parts of a range within one slot, for the levels below the leaves of the Merkle tree (R5).
 
-A part's hash is the XOR of the terms of its rows, as that of a leaf is. So the parts of a leaf add up to the leaf. No record is
+A part's hash is the XOR of its rows' hashes, as that of a leaf is. So the parts of a leaf add up to the leaf. No record is
 decoded or checked: a damaged one gives another hash, and the listing of that part then reports it. A worker does the hashing.
 """
 
@@ -36,7 +36,7 @@ class PartHashes(RecordPage):
         self._hashes = [0] * (end - start >> part_bits)
 
     def add_memory(self, live: Collection[bytes]) -> None:
-        """Adds the memtables' records (`in_memory`) to their parts' hashes, if they are in the range and a `live` bucket."""
+        """XORs each record of `in_memory` into its part's hash, if the record is in the range and in a `live` bucket."""
         hashes = self._hashes
         hashed = xxh3_64_intdigest
         part_bits = self._part_bits

@@ -53,9 +53,10 @@ class RecordPage:
         then(list(compress(zip(row_keys, found, strict=False), found)), upto)
 
     def _to_send(self, record: bytes) -> bytes:
-        """Returns what the new owner gets for a record, which is usually the record itself.
+        """Returns what to send to the new owner for a record, which is usually the record itself.
 
-        It is only the checksum for a large collection (V4) or a record above `bytes_max`, and UNKNOWN for a truncated record.
+        Of a large collection (V4) or a record above `bytes_max`, only the checksum is sent. A truncated record becomes
+        UNKNOWN.
         """
         size = len(record)
         if size <= FORM_AT:  # cut short

@@ -298,9 +298,9 @@ class Walks:
 
 
 class _Index:
-    """The row keys of one large table, in groups by position. A group is sorted when it is read.
+    """An index of the row keys of one large table, in groups by position. A group is sorted when it is read.
 
-    New rows are at the end of the table, so its length shows how many rows the index lacks.
+    A table keeps its rows in the order of insertion, so the rows that the index still lacks are the table's last ones.
     """
 
     __slots__ = ("_count", "_groups", "_table", "in_worker")
