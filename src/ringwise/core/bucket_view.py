@@ -38,7 +38,7 @@ from ringwise.core.turn_clock import TurnClock
 
 
 class Flushable(Protocol):
-    """A session of a client, with replies that are ready."""
+    """A client's session, whose `flush` sends the replies that are ready."""
 
     def flush(self) -> None: ...
 

@@ -42,7 +42,7 @@ _WORD = re.compile(rb"\w+")
 
 
 def canonical(text: bytes) -> bytes:
-    """Returns the text of a level in lower case, with each level in it under its own name: `r=Eventual,w=2` gives `r=one,w=2`."""
+    """Returns the text of a level in lower case, and with aliases replaced: `r=Eventual,w=2` gives `r=one,w=2`."""
     return _WORD.sub(lambda word: LEVELS[word[0]].name.encode() if word[0] in LEVELS else word[0], text.lower())
 
 
@@ -133,7 +133,10 @@ class Level(msgspec.Struct, frozen=True):
 
 @lru_cache(maxsize=256)
 def without_fallbacks(level: Level) -> Level:
-    """Returns the level without fallback nodes. It keeps its name, so a write at this level must not be forwarded."""
+    """Returns a variant of the level that counts only owners, and no fallback nodes.
+
+    A write at this variant must not be forwarded: only the level's name travels, and that is unchanged.
+    """
     return msgspec.structs.replace(level, sloppy=False, code=level.code & ~(level.sloppy << 17))
 
 

@@ -32,7 +32,7 @@ def wall_of(stamp: int) -> int:
 
 
 def stamp_above(greatest: int, stamp: int) -> int:
-    """Returns the stamp for a write at the time `stamp` to a key whose greatest stamp so far is `greatest`.
+    """Returns a write's `stamp`, raised if necessary above `greatest`, the greatest stamp that its key has so far.
 
     If the key is more than a minute ahead, the low bits of the result follow the wall clock's milliseconds. So the later of
     two concurrent writes still gets the greater stamp.
@@ -72,7 +72,9 @@ class HybridClock:
         return stamp
 
     def next_us(self, wall_ms: int) -> int:
-        """Returns the microseconds since 1970: later than every earlier result, and no earlier than any stamp seen so far."""
+        """Returns the time in microseconds since 1970. It is later than every earlier result, and not before any stamp seen
+        so far.
+        """
         time_us = -(-max(self.last, stamp_at(wall_ms)) * 1000 >> LOGICAL_BITS)  # rounded up
         self.last = stamp_at(time_us) // 1000 + 1
         return time_us

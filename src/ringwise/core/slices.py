@@ -30,7 +30,7 @@ def is_in_slices() -> bool:
 
 
 def pause() -> None:
-    """Lets other work run if the calling fiber has used up its slice, and sets the fiber's `is_long`."""
+    """Lets other work run if the calling fiber has used up its slice. It also marks the fiber's work as long (`is_long`)."""
     if is_in_slices():
         fiber = current()
         fiber.is_long = True

@@ -79,7 +79,7 @@ class LostMember(NamedTuple):
 
 
 class ChangedMachine(NamedTuple):
-    """The members of a machine, and the epoch of a document that has their change."""
+    """The result of `change_machine`: the machine's members, and the epoch of a topology document that has the change."""
 
     members: list[Member]
     epoch: int
@@ -436,7 +436,7 @@ class TopologyRequests:
             self._turn.next |= turn_end.TOPOLOGY_REQUESTS
 
     def _ask_members(self) -> float:
-        """Asks for their epoch the members that may lack the newest document that a request waits for."""
+        """Asks the members that may still lack an awaited topology document which epoch they have. Returns when to ask again."""
         if self._pending:
             newest = max(request.epoch for request in self._pending)
             ask_for_epochs(self._peers, self._topology, self._behind(newest))
@@ -453,8 +453,9 @@ class TopologyRequests:
         return not self._lacking(slots, epoch)[0]
 
     def _lacking(self, slots: range, epoch: int) -> tuple[int, int]:
-        """Returns the needed and the present number of owners with the document of `epoch`, in the slot and data centre that
-        are furthest from a majority. Returns (0, 0) if no majority is missing.
+        """Returns the worst shortfall of owners that have the document of `epoch`, as (owners needed, owners that have it).
+
+        Each of `slots` needs a majority in each data centre. Returns (0, 0) if all have one.
         """
         worst = 0, 0
         for number in sorted(self._topology.set_sizes(slots)):

@@ -119,7 +119,10 @@ class TurnClock:
         return offset_ms
 
     def was_paused_since(self, since_ms: float, for_ms: float) -> bool:
-        """Returns whether the node's timers have stood still for more than `for_ms` at a stretch since `since_ms`."""
+        """Returns whether the node's timers have stood still for more than `for_ms` at a stretch since `since_ms`.
+
+        It looks only at the latest recorded pause, and at the time since the timers last ran.
+        """
         return any(end - max(start, since_ms) > for_ms for start, end in (self._gap, (self._ran_ms, self.now_ms)))
 
     def note_delay(self, delay_ms: float) -> None:
@@ -135,7 +138,10 @@ class TurnClock:
             self._resumed_ms = self.now_ms
 
     def note_slow_peer(self, slowness: float, timeout_ms: float) -> None:
-        """Prolongs this node's timeouts by the `slowness` of a peer at long work, for one such prolonged timeout."""
+        """Prolongs this node's timeouts by the factor `slowness`, which a busy peer has reported.
+
+        The effect lasts for `slowness` times `timeout_ms`.
+        """
         slowness = min(SLOWNESS_MAX, slowness)
         earlier, until_ms = self._peer_slowness
         if slowness >= earlier or until_ms <= self.now_ms + slowness * timeout_ms:
@@ -155,7 +161,9 @@ class TurnClock:
         return self._slept_ms
 
     def note_pause(self) -> None:
-        """Notes a long pause of the process, so that `is_resuming` follows the next run of the timers, even a punctual one."""
+        """Notes a long pause of the process, so that `is_resuming` is true after the next run of the timers, even if that is
+        on time.
+        """
         self._was_paused = True
 
     def note_standstill(self, ended_ms: float, length_ms: float) -> None:
@@ -192,11 +200,15 @@ class TurnClock:
 
     @property
     def slowest_ms(self) -> int:
-        """Returns the latest wall-clock time that all members' clocks would have reached, had slow ones not been corrected."""
+        """Returns this node's wall-clock time minus the greatest lag that a member's clock has, or had before it was
+        corrected.
+        """
         return self.wall_ms - (self.lag_ms(0) if self.slow_clocks else self.uncertainty_ms)
 
     def lag_ms(self, written_ms: int) -> int:
-        """Returns how slow a member's clock may have been when it computed an expiry at `written_ms`, even if corrected since."""
+        """Returns by how many milliseconds a member's clock may have been behind at `written_ms`, even if it was corrected
+        since.
+        """
         return max([self.uncertainty_ms, *(lag_ms for lag_ms, until_ms in self.slow_clocks if written_ms <= until_ms)])
 
     def correct(self, right_ms: float, skew_ms: int) -> None:
@@ -218,8 +230,9 @@ class TurnClock:
         self.begin(self.machine_ms, self.now_ms)
 
     def confirm(self, wall_ms: int, offset_max_ms: int) -> bool:
-        """Accepts an ignored jump of the machine's clock if a member's `wall_ms` is within `offset_max_ms`. Returns whether
-        it has.
+        """Accepts an ignored jump of the machine's clock if a member's time, `wall_ms`, confirms it. Returns whether it has.
+
+        The two clocks have to agree within `offset_max_ms`.
         """
         if not self.jumped or abs(self.machine_ms - wall_ms) > offset_max_ms:
             return False

@@ -44,7 +44,9 @@ class FailureDomains:
         return sorted(nodes, key=lambda node: domain(node) not in of_owners)
 
     def with_own_vote(self, replicas: Replicas, nodes: Iterable[NodeId], reading: bool) -> Iterator[NodeId]:
-        """Returns those of `nodes` that would add a vote, because live owners do not count for their failure domains already."""
+        """Returns those of `nodes` that would add a vote to a quorum: their failure domains have none through live owners
+        yet.
+        """
         domain = self.of(replicas)
         is_up = self._peers.is_up
         voters = replicas.serving if reading else list(filter(replicas.has_vote, replicas.writers))

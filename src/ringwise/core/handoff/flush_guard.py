@@ -38,8 +38,8 @@ class FlushGuard:
         self._fallbacks = fallbacks
 
     def quorums_of(self, buckets: Iterable[Bucket]) -> set[Replicas]:
-        """Returns each set of owners of which a majority acknowledges a write to these buckets, at `quorum` or
-        `local_quorum`.
+        """Returns the sets of owners of the buckets' slots, both whole (for `quorum`) and by data centre (for
+        `local_quorum`).
         """
         topology = self._topology
         numbers = {number for slots in {bucket.slots for bucket in buckets} for number in topology.set_sizes(slots)}

@@ -12,7 +12,10 @@ SLOT_BYTES = 8 * 1024  # A hint for a whole slot counts as so many bytes, becaus
 
 
 def makes_owner_evict(marks: EvictionMarks, row_key: bytes) -> bool:
-    """Returns whether a hint without a record is handed over, so that the owner evicts what it has (S7)."""
+    """Returns whether a hint is handed over although this node has no record of its key, so that the owner evicts its copy.
+
+    That is so in a `memory` bucket, if the missed write may have been evicted, or the hint is for a whole slot (S7).
+    """
     return is_memory_row(row_key) and (is_whole_slot(row_key) or marks.upto(row_key) > 0)
 
 

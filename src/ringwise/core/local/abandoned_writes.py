@@ -41,10 +41,10 @@ class AbandonedWrites:
             sink.failed(index, Abandoned())
 
     def holds(self, sink: Sink, again: Work) -> bool:
-        """Holds a write that counts as abandoned only until this node can tell, and returns whether it has. `again` resumes
-        it.
+        """Holds a write back if, after a pause, this node cannot tell yet whether its client has given up. Returns whether it
+        has.
 
-        A forwarded write is never held, because its sender repeats it.
+        `again` is called later to resume the write. A forwarded write is never held, because its sender repeats it.
         """
         if self._now.now_ms >= self._now.closes_until_ms or sink.is_forwarded():
             return False

@@ -145,7 +145,10 @@ class Eviction:
             self.evict(message.slot, row_key, record)
 
     def has_evicted_missed_write(self, row_key: bytes) -> bool:
-        """Returns whether this node has evicted a write that another owner has missed, given that the key has no record here."""
+        """Returns whether this node may have evicted a write that another owner has missed. The key must have no record here.
+
+        That is so if the key still has a hint, and its bucket has evicted anything.
+        """
         return is_memory_row(row_key) and bool(self._hints_of(row_key) and self._marks.upto(row_key))
 
     def evict_slot(self, prefix: bytes, slot: int, then: Callable[[], None]) -> None:

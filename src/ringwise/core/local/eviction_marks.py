@@ -85,7 +85,10 @@ class EvictionMarks:
                 self._peers.post(link, encode(EvictedUpto(self._topology.epoch, marks)))
 
     def apply_rules(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:
-        """Takes the rules of all `memory` buckets. `fresh` has the buckets that were just created or emptied."""
+        """Updates which buckets have marks, from the `rules` of all `memory` buckets.
+
+        `fresh` has the buckets that were just created or emptied. Their marks start at 0.
+        """
         if not self._topology.allows(Format.EVICTION_MARKS):
             return
         self._rules = rules

@@ -23,7 +23,7 @@ Put: TypeAlias = Callable[[int, bytes, bytes, bytes], object]
 
 
 def successor(_local: bytes, record: bytes) -> bytes:
-    """Returns `record`. It replaces the merge function when `record` is known to include every write of the local record."""
+    """Returns `record` unchanged. It serves as the merge function when `record` is known to include all of the local record."""
     return record
 
 

@@ -60,7 +60,7 @@ class Remains(Struct, gc=False):
 
 
 class Backlog(NamedTuple):
-    """How far the background work of a store is."""
+    """The progress of a store's background work: that of the scrub, and the bytes that wait for compaction."""
 
     scrubbed_ms: int = 0  # by the wall clock, when the last pass of the scrub ended; 0 if none has
     scrub_share: float = 0.0  # of the pass that is under way
@@ -75,7 +75,7 @@ class SlotRoots(Protocol):
 
 
 class HashTrees(Protocol):
-    """Protocols only read the Merkle trees (repair/merkle_tree.py), which the store keeps up to date."""
+    """A read-only view of the Merkle trees (repair/merkle_tree.py), which the store keeps up to date."""
 
     ready: bytearray
 
@@ -99,7 +99,10 @@ class LogFailed(Exception):
 
 
 class Ingested(NamedTuple):
-    """Tells what has become of the rows of a batch. Those that equal the store's own records are not mentioned."""
+    """The result of bulk-loading a batch: how many rows were stored, and which ones the caller still has to merge.
+
+    Rows that equal the store's own records are not mentioned.
+    """
 
     rows: int  # So many rows were new, and are stored now.
     size_bytes: int  # Their records have this size.

@@ -78,11 +78,17 @@ class LongSteps:
         return end
 
     def since_ms(self, slot: int, began_ms: float) -> float:
-        """Returns when the timeout begins of an operation that has waited in this slot since `began_ms`."""
+        """Returns the time from which to count the timeout of an operation that has waited in this slot since `began_ms`.
+
+        That is `began_ms`, or the last time at which the slot was busy if that is later.
+        """
         return max(began_ms, self._now.now_ms if slot in self._running else self._busy_ms.get(slot, began_ms))
 
     def any_since_ms(self, began_ms: float) -> float:
-        """Returns when the timeout begins of an operation that has waited since `began_ms`, and may depend on any slot."""
+        """Returns the time from which to count the timeout of an operation that may wait for any slot.
+
+        That is `began_ms`, or the last time at which any slot was busy if that is later.
+        """
         return self._now.now_ms if self._running else max([began_ms, *self._busy_ms.values()])
 
     def receive(self, link: Link, message: BusySlots) -> None:

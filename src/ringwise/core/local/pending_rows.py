@@ -112,8 +112,10 @@ class PendingRows:
 
 
 def keys_in(groups: Iterable[tuple[bytes, bytes]], prefix: bytes, start: int, end: int) -> dict[bytes, int]:
-    """Returns the keys of a bucket that unfinished transactions are about to change, each with its position, for start <=
-    position < end. `groups` comes from `PendingRows.snapshot`. It pauses within `Slices.run`.
+    """Returns the keys that unfinished transactions are about to change in the bucket `prefix`, each with its position.
+
+    Only keys with start <= position < end count. `groups` comes from `PendingRows.snapshot`. Within `Slices.run`, it may
+    pause.
     """
     slots = range(start >> POSITION_BITS, ((end - 1) >> POSITION_BITS) + 1)
     changed = (
@@ -130,9 +132,9 @@ def keys_in(groups: Iterable[tuple[bytes, bytes]], prefix: bytes, start: int, en
 
 
 def _is_among_several(row_key: bytes, changes: bytes) -> bool:
-    """Returns whether the encoded `changes` of a transaction concern this key together with others, internal keys apart.
+    """Returns whether a transaction's encoded `changes` write this key and also another key that is not internal.
 
-    That is taken to be so for changes too large to decode, and for an intent, which protects even keys that were only read.
+    The result is also True for changes too large to decode, and for an intent, which protects even keys that were only read.
     """
     if len(changes) > DECODED_BYTES_MAX or not all((chunk := decode_chunk(changes)).records[:1]):
         return True

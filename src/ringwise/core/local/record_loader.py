@@ -131,14 +131,17 @@ class RecordLoader:
         wait(lambda then: self.load(slot, row_key, then, then))
 
     def record_of(self, slot: int, row_key: bytes) -> bytes:
-        """Returns the present record of a key, for which the fiber may wait. Raises a Failure if the load fails."""
+        """Returns the present record of a key, and suspends the fiber if it has to be loaded. Raises a Failure if the load
+        fails.
+        """
         while (record := self._store.find(slot, row_key)) is None:
             self.wait_for(slot, row_key)
         return record
 
     def records_of(self, rows: Sequence[tuple[int, bytes]]) -> list[bytes]:
-        """Returns the present record of each (slot, row key), for which the fiber may wait, even if the cache cannot hold
-        all.
+        """Returns the present record of each (slot, row key), and suspends the fiber if some have to be loaded.
+
+        That works even if the cache is too small for all of them.
         """
         # hot path
         records = [*starmap(self._store.find, rows)]
@@ -210,8 +213,10 @@ class RecordLoader:
                 self.load(slot, row_key, lambda: None, lambda _error: None)
 
     def note_loss(self) -> None:
-        """Reports a range that the store has lost since the last call, and renews this node's incarnation (V2). One
-        incarnation serves the whole range, because each further one makes version vectors longer.
+        """Reports any range of rows that the store has lost since the last call, and then begins a new incarnation of dots
+        (V2).
+
+        One incarnation serves the whole range, because each further one makes version vectors longer.
         """
         if self._loss != self._store.losses.number:
             self._loss = self._store.losses.number

@@ -65,8 +65,9 @@ def serves_cache(row_key: bytes) -> bool:
 
 
 def steps_in(lane: bytes, row: bytes) -> list[tuple[bytes, StoredStep]]:
-    """Returns the (lane, vote) pairs in the row whose key ends with `lane`. Only a joint vote gives several, one for each
-    group.
+    """Decodes a row of votes, whose key ends with `lane`, into (lane, vote) pairs.
+
+    There is one pair, except for a *joint* vote: a single vote on several groups, which gives a pair for each group.
     """
     step = decode_row(row)
     if not lane.startswith(JOINT):
@@ -108,8 +109,10 @@ def _as_replaced(record: bytes, patch: bytes) -> bytes:
 
 
 def as_late_write(change: bytes) -> bytes:
-    """Returns a proposed change as a late write, because its author did not know that the key has become linearizable (V10).
-    Returns b"" for a patch or a stub, which has no complete value.
+    """Converts a proposed change to the state that is kept as a late write (V10).
+
+    That is needed if its author did not know that the key had become linearizable. Returns b"" for a patch or a stub, which
+    has no complete value.
     """
     if patches.is_patch(change) or is_stub(change):
         return b""

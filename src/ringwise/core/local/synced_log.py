@@ -39,8 +39,8 @@ class SyncedLog:
         self._turn.asked |= turn_end.SYNCED_ANSWERS
 
     def go_on(self) -> None:
-        """Runs the callbacks whose writes are on the disk, and starts a sync if new ones need it. It follows the turn's
-        append.
+        """Runs the callbacks whose writes are on the disk, and starts a sync for new ones. Call it after the turn's writes
+        are logged.
         """
         # hot path
         store = self._store

@@ -129,8 +129,10 @@ class GivenUpSlots(CopySearch):
             self._brought.add(row_key)
 
     def _has_loaded(self, search: object, row_key: bytes, theirs: bytes) -> None:
-        """Calls `_differs` again as soon as the record is loaded, because a small cache could evict it before the search
-        returns.
+        """Repeats `_differs` for a row whose record has just been loaded, unless the search has ended or the bucket is
+        flushed.
+
+        It does so at once, because a small cache could evict the record before the search comes back to it.
         """
         if search == self._job.purpose and row_key[:BUCKET_BYTES] in self._live:
             self._differs(row_key, theirs)

@@ -97,7 +97,9 @@ class Healer:
         return self._counted_ms + INTERVAL_MS
 
     def _propose_delay(self, delay_s: int) -> None:
-        """Proposes the delay of `--heal-after`, unless another proposal is under way or no majority is up."""
+        """Proposes the value of `--heal-after` as the cluster's delay of healing, unless a proposal is open or no majority is
+        up.
+        """
         if not self._is_busy and self._is_majority_up():
             self._propose(
                 partial(set_delay, delay_s=delay_s), f"heal {delay_s}s" if delay_s else "heal off", "--heal-after"

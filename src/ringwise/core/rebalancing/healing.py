@@ -39,8 +39,9 @@ class Remedy(NamedTuple):
 
 
 def set_delay(document: Document, delay_s: int) -> Document | None:
-    """Returns the next document with this delay, or None if it has it already. A delay of 0 turns healing off. Raises
-    ChangeRefused if the delay is out of range.
+    """Returns the next topology document, with `delay_s` as the delay of healing, or None if that is the delay already.
+
+    A delay of 0 turns healing off. Raises ChangeRefused if the delay is out of range.
     """
     if document.heal_after_s == delay_s:
         return None
@@ -118,7 +119,10 @@ def _without_data(document: Document, absent: Collection[NodeId]) -> list[Member
 
 
 def _check_one_machine(down: Sequence[Member], without_data: Sequence[Member]) -> None:
-    """Raises ChangeRefused unless all these members are on one machine. Two could be cut off, and still take writes together."""
+    """Raises ChangeRefused unless all these members are on one machine.
+
+    Two machines might only be cut off from the others, and still take writes together.
+    """
     if (count := len(set(map(machine_of, down)))) > 1:
         raise ChangeRefused(f"they are on {count} machines, which may only be cut off, and may still take writes")
     if earlier := [each for each in without_data if machine_of(each) != machine_of(down[0])]:

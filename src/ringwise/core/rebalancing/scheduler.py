@@ -160,9 +160,10 @@ class Rebalancing:
         return None
 
     def _tell(self, document: Document, step: Step) -> None:
-        """Tells the other new owners this node's next step, once, if it is one of JOINT_STEPS, which can share a document.
+        """Announces this node's next step to the other new owners, once, so that whoever proposes first can include it.
 
-        If the node that proposes misses the message, the step goes into a later document.
+        Only the steps in JOINT_STEPS can share a document. If the proposer misses the message, the step goes into a later
+        one.
         """
         move = NextMove(document.epoch, step.__name__)
         is_new = self._next_moves.get(self._peers.me) != move
@@ -172,8 +173,8 @@ class Rebalancing:
                 self._peers.post_over_any_link(node, move)
 
     def _yields_ms(self, document: Document) -> float:
-        """Returns how long this node waits in favour of the nodes with smaller ids that have announced a step for this
-        document.
+        """Returns how long this node delays its proposal, so that nodes with smaller ids, which have announced steps, go
+        first.
         """
         me = self._peers.me
         earlier = sum(node < me and move.epoch == document.epoch for node, move in self._next_moves.items())
@@ -261,11 +262,11 @@ class Rebalancing:
         self._timer.wake()
 
     def _is_known(self, replicas: Replicas, *, by_majority: bool = False) -> bool:
-        """Returns whether enough of the earlier owners have the document with the last change of owners.
+        """Returns whether enough of a slot's earlier owners, `replicas`, know of the last change of owners. If not, it asks
+        them.
 
-        If not, it asks the others for their epochs. By default, it is enough that fewer than a majority lack the document.
-        With `by_majority`, a majority must have it, which overlaps every majority even after one owner has left. The same
-        must hold within this node's data centre (T7).
+        By default, it is enough that fewer than a majority lack that document. With `by_majority`, a majority must have it,
+        which overlaps every majority even after one owner has left. The same must hold within this node's data centre (T7).
         """
         local = self._topology.part(replicas, self._topology.datacenter)
         return self._is_known_to(replicas, by_majority) and self._is_known_to(local, by_majority)
@@ -286,8 +287,9 @@ class Rebalancing:
 
 
 def _after_steps(document: Document, steps: Mapping[NodeId, Step]) -> Document | None:
-    """Returns one document with the steps of all these nodes, or None if nothing changes. Each function is called once for
-    all its nodes, because every call rebuilds the table of owners.
+    """Returns the document that results from the `steps` of all these nodes, or None if nothing changes.
+
+    A step is a function. It is called once for all nodes that take it, because every call rebuilds the table of owners.
     """
     following = None
     for step in dict.fromkeys(steps.values()):

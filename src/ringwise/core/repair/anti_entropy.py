@@ -122,7 +122,7 @@ class Round:
         """Notes that a peer lacks a cached key, and evicts this node's copy once a majority of some data centre lacks it.
 
         That majority may have acknowledged a later write, evicted the key, and lost the hint for this node (S7). A
-        linearizable key is never evicted, nor is a record that is newer than all that its bucket has evicted.
+        linearizable key is never evicted, nor is a record that is newer than every record evicted from its bucket.
         """
         lacking = (*self._lacking.get(key.local, ()), peer)
         self._lacking[key.local] = lacking

@@ -233,8 +233,9 @@ class Bootstrap:
         return has_stored
 
     def _choose_donors(self, replicas: Replicas, slots: Sequence[int]) -> None:
-        """Chooses the donors of these slots: only the owner that leaves them, or all owners if none does, or it is down or
-        damaged.
+        """Chooses the donors from which to copy these slots, whose owners are `replicas`.
+
+        The owner that leaves the slots is the only donor. If there is none, or it is down or damaged, all owners are donors.
         """
         leaving = replicas.leaving
         peers = replicas.serving
@@ -264,7 +265,11 @@ class Bootstrap:
         return self._are_enough(replicas, done, whole) and self._are_enough(local, done, whole)  # T7
 
     def _are_enough(self, replicas: Replicas, done: set[NodeId], whole: set[NodeId]) -> bool:
-        """Returns whether the donors that are `done` are enough. `whole` has those of them that could read all their records."""
+        """Returns whether slots with the owners `replicas` are copied from enough donors.
+
+        `done` has the finished donors, and `whole` those of them that could read all their records. It is enough if `whole`
+        has the leaving owner or a majority, or if all other owners are done.
+        """
         count = len(replicas.owners)
         # A majority, and not only as many as see each acknowledged write. Otherwise N could grow twice while a majority of the
         # first owners still follows an older document.

@@ -68,7 +68,7 @@ class Comparison:
         self._responder = responder
 
     def both_hashes(self, level: int, parents: list[int]) -> tuple[list[int | None], list[int | None]]:
-        """Returns this node's and the peer's hashes below `parents`. Raises SyncFailed if their numbers differ."""
+        """Returns this node's and the peer's Merkle hashes below `parents`. Raises SyncFailed if the lists differ in length."""
         theirs = self.remote.hashes(level, parents)
         own = self._responder.hashes_of(level, parents, self.remote.peer)
         if len(own) != len(theirs):

@@ -185,8 +185,10 @@ class Donor:
                 return
 
     def _ask(self, remote: SyncPeer, slots: list[int], ticket: int) -> tuple[RowBatch, bytes, int]:
-        """Returns the next batch, the storage key at which the following batch starts (b"" after the last), and the ticket
-        for it.
+        """Asks the donor for the next batch of rows, and returns three things.
+
+        These are the batch, the storage key at which the following batch starts (b"" after the last), and the *ticket*, with
+        which the next question continues the donor's open read (row_sender.py).
         """
         pace = self._context.pace
         rows_max = min(BATCH_ROWS_MAX, pace.keys_at_once)

@@ -67,7 +67,7 @@ class DoubtfulCopies:
         return topology.may_be_alone(slot, lacking)
 
     def _evict(self, slot: int, row_key: bytes) -> None:
-        """Evicts a key unless it is linearizable, or newer than all that its bucket has evicted.
+        """Evicts a key, unless it is linearizable, or its record is newer than every record evicted from its bucket.
 
         It needs no disk read: the key has just been stored, so it is in memory if it is there at all.
         """

@@ -147,7 +147,10 @@ class HashResponder:
             send([], refusals.OVERLOADED)
 
     def own_parts(self, job: Job, start: int, end: int, part_bits: int) -> list[int]:
-        """Waits for this node's hashes of the first parts of a range. The list is empty if the store is busy or cannot read."""
+        """Returns this node's hashes of a range, one for each part of 2^`part_bits` positions. The job waits for them.
+
+        The list may cover only the first parts, and is empty if the store is busy or cannot read.
+        """
 
         def request(then: HashesCallback) -> None:
             if not self._store.part_hashes(start, end, part_bits, HASHED_KEYS_MAX, then):

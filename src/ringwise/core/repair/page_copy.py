@@ -131,8 +131,9 @@ class PageCopy:
         return page, {row_key: record for row_key, record in rows if record and is_intact(record)}
 
     def _keys_of(self, page: DigestsReply, row_keys: list[bytes]) -> list[DifferingKey]:
-        """Returns those of `row_keys` whose checksums in the page may differ from this node's, without flushed or dropped
-        buckets.
+        """Returns a `DifferingKey` for each of `row_keys` whose checksum in the peer's page may differ from this node's.
+
+        It leaves out the keys of flushed or dropped buckets.
         """
         digests = page.by_row() if row_keys else {}
         keys = []
@@ -155,8 +156,9 @@ def _pays(needed: int, records: list[bytes]) -> bool:
 
 
 def _count_newer(own: dict[bytes, bytes], page: DigestsReply, old: int) -> int:
-    """Counts this node's records from before the stamp `old` that the peer's page lacks, or has in an older version. A large
-    record tells no age, so it counts if the page lacks its key.
+    """Counts this node's records, older than the stamp `old`, that the peer's page lacks or has in an older version.
+
+    The age of a large record is not known here, so it counts whenever the page lacks its key.
     """
     theirs = dict(zip(page.row_keys, page.records, strict=False))
     count = 0

@@ -39,8 +39,9 @@ class RecordFetch:
         return self._now.now_ms
 
     def next_batch(self, keys: Iterable[DifferingKey]) -> list[DifferingKey]:
-        """Returns the first keys for one call of `fetch`: those of one bucket, with about BATCH_BYTES judging by the last
-        fetch.
+        """Returns as many of the first `keys` as one call of `fetch` should take.
+
+        They are all of one bucket, and their records have about BATCH_BYTES, judging by the last fetch.
         """
         batch = list(islice(keys, self._batch_keys))
         return list(takewhile(lambda key: key.row_key[:BUCKET_BYTES] == batch[0].row_key[:BUCKET_BYTES], batch))

@@ -24,7 +24,7 @@ class Reason(Enum):
 
 
 def reason_of(refusal: int) -> Reason:
-    """Returns the reason for a peer's code of refusal, which is 0 if the answer did not fit the question."""
+    """Converts a peer's code of refusal to a `Reason`. The code 0 stands for an answer that did not fit the question."""
     if refusal in (refusals.BEHIND, refusals.STALE):
         return Reason.TOPOLOGY_CHANGED
     return Reason.UNREADABLE if refusal in (0, refusals.DAMAGED) else Reason.OVERLOADED

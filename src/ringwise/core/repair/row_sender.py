@@ -65,7 +65,10 @@ class RowSender:
         self._store.compute(partial(maker.next_batch, rows_max, bytes_max), partial(self._send, link, question, maker))
 
     def _maker_for(self, peer: NodeId, question: GetRows) -> BatchMaker | None:
-        """Returns the reader of the question's ticket, or else a new one, or None if the store cannot begin a read now."""
+        """Returns the peer's open reader if the question has its ticket, and otherwise a new reader.
+
+        Returns None if the store cannot begin a read now.
+        """
         reader = self._readers.pop(peer, None)
         if reader is not None and reader.ticket == question.ticket:
             return reader.maker

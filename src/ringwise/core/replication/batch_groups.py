@@ -21,7 +21,7 @@ NOT_BLIND = 1 << 19
 
 
 class BatchGroups(dict[int, int]):
-    """Maps each set of owners, by number, to its part of the integer that identifies a batch. Equal parts share batches."""
+    """Maps the number of each set of owners to a code, which is part of a batch's id. Sets with equal codes share batches."""
 
     __slots__ = ("_doubtful", "_epoch", "_numbers", "_peers", "_topology")
 
@@ -33,9 +33,9 @@ class BatchGroups(dict[int, int]):
         self._numbers: dict[Hashable, int] = {}  # they stay, so that no open batch gets another meaning
 
     def present(self, owner_set: int) -> int:
-        """Returns the bits that a set of owners adds to the integer that identifies its batch.
+        """Returns the current code of a set of owners.
 
-        The bits of all sets are computed anew after a change of the topology, or of the members that are down or full.
+        All codes are computed anew after a change of the topology, or of the members that are down or full.
         """
         # hot path
         doubtful = self._peers.doubtful(self._topology.members)

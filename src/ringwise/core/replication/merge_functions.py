@@ -51,7 +51,7 @@ class Merger(Protocol):
 
 
 class NoMerger:
-    """For a node without merge functions."""
+    """The `Merger` of a node that has no merge functions. Every run fails."""
 
     names: Sequence[str] = ()
 

@@ -151,8 +151,10 @@ class Receipts:
         (Shown(sink, self._now) if is_linearizable(after) else sink).updated(index, before, after)
 
     def _strict(self, level: Level, slot: int) -> Level | None:
-        """Returns the variant of `level` without fallback nodes. Returns None unless it reads and writes a majority of the
-        same owners, or if it is sloppy and no majority is up.
+        """Returns the level at which a step with a receipt runs: like `level`, but without fallback nodes.
+
+        Returns None if `level` does not read and write a majority of the same owners, or if it is sloppy and no majority is
+        up.
         """
         replicas = self._topology.in_scope(self._topology.owner_set[slot], level.read_scope)
         if min(replicas.needed(level.r), replicas.needed(level.w)) < replicas.needed(MAJORITY):

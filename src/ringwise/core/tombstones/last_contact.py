@@ -45,7 +45,7 @@ class LastContacts:
         self._timer = shared.timers.add(self._break_hung_links)
 
     def note_incoming(self, link: Link) -> None:
-        """Remembers a link that a peer has opened. If the peer counts as dead, a timer checks later whether it hangs again."""
+        """Remembers a link that a peer has opened. If the peer counts as dead, it schedules a check that may break the link."""
         self._peers.incoming[link.peer] = link
         if link.peer in self._peers.dead and not self._timer.is_set:
             self._timer.after(self._peers.timeout_ms)

@@ -246,8 +246,9 @@ class LocalTombstones:
             then()
 
     def _remains_of(self, records: Sequence[DeadRecord]) -> list[Remains | None]:
-        """Returns, for each record, the store's cached `Remains` if they show that this node's copy is the same and dead, or
-        None.
+        """Returns, for each dead record, what the store has cached about its key (`Remains`), without a disk read.
+
+        The entry is None unless the cache shows that this node's copy is the same record, and has been dead for long enough.
         """
         # hot path
         live = self._live
@@ -399,10 +400,10 @@ class LocalTombstones:
         return list(compress(records, map(not_, known)))
 
     def _drop_by_step(self, slot: int, row_key: bytes, record: bytes, names: list[bytes]) -> None:
-        """Starts a linearizable update that drops what the removed members `names` have left in a collection.
+        """Starts a linearizable update that drops the tombstones of the removed members `names` from a collection.
 
-        It is for a `record` that needs settling, and so may change only if the owners agree (V10). Only the
-        first owner starts the update. If the update fails, a later round finds the members again.
+        It is for a `record` that no owner may change alone (`needs_settling`, V10). Only the first owner starts the update.
+        If the update fails, a later round finds the members again.
         """
         bucket = self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big"))
         if bucket is not None and self._topology.owners[slot][0] == self._peers.me:

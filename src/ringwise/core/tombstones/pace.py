@@ -83,7 +83,7 @@ class CollectionPace:
         self._account.spend(cost_ms(KEY_READS * len(self._topology.owners[0]) * found or looked / 2))
 
     def _take_member_writes(self) -> int:
-        """Returns how many writes this step counts for removed members. They are spread over about SPREAD_MS."""
+        """Returns how many writes to count in this step for members removed from collections, spread over about SPREAD_MS."""
         uncounted = WRITES_PER_MEMBER * self._store.removed_members - self._member_writes
         writes = ceil(uncounted * min(1.0, self._slept_ms / SPREAD_MS))
         self._member_writes += writes

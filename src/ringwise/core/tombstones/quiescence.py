@@ -115,8 +115,9 @@ class QuiescenceBarrier:
         return True
 
     def _is_on_disk(self, question: _Question) -> bool:
-        """Returns whether the log is synced up to where it ended at the first call. Otherwise a power failure could bring
-        back records that this node has handed over and deleted.
+        """Returns whether the commit log is synced up to the offset at which it ended when this question was first checked.
+
+        Without that sync, a power failure could bring back records that this node has handed over and deleted.
         """
         store = self._store
         if question.log_offset < 0:

@@ -289,8 +289,10 @@ class Reclaimer:
             self._job.pause()
 
     def _replace_own(self, each: Candidate) -> Row | None:
-        """Replaces this node's record, and returns the row for the peers. Returns None if the record has changed or cannot be
-        written now, and for a linearizable key, whose owners it asks to delete it.
+        """Replaces this node's record of a candidate by its remainder, and returns the row to send to the peers.
+
+        Returns None if the record has changed or cannot be written now. For a linearizable key, it asks the owners to delete
+        the key by consensus, and returns None, too.
         """
         slot = each.slot
         row_key = each.row_key

@@ -195,7 +195,10 @@ class Round:
 
 
 def _columns(records: list[DeadRecord]) -> tuple[list[bytes], bytes, list[bytes | None]]:
-    """Returns the row keys, the joined digests and the members of a message. The last list is empty if no record has a member."""
+    """Splits dead records into the fields of a message: the row keys, the concatenated digests, and the removed members.
+
+    The last list is empty if all records are whole keys, and none is a member of a collection.
+    """
     members = [member for _, _, member in records]
     has_members = members.count(None) < len(members)
     digests = b"".join([digest for _, digest, _ in records])

@@ -69,7 +69,7 @@ class MissingChanges:
             (self.impatient if peer_waits else self.patient).append(then)
 
     def note_slow(self) -> None:
-        """Notes that the work will take long. Callbacks for which a peer waits get None at once, so that it does not time out."""
+        """Notes that the fetch will take long, and gives None at once to each callback for which a peer waits with a timeout."""
         self.is_slow = True
         self._answer_impatient(None)
 

@@ -116,11 +116,11 @@ class Copying:
     def stage_in_step(
         self, command: object, sources: object, bucket: Bucket, key: bytes, content: Content
     ) -> Outcome | Unstaged:
-        """Returns the outcome of staging a copy for a command that runs under a lease, and so cannot wait.
+        """Returns the staged copy of `content` for a command, or an `Unstaged` if the copy has yet to be made.
 
-        At first, the result is an `Unstaged`, with which the caller stages the copy and then runs `command` again. If
-        `sources` are still equal then, the result is a `Staged` or a Failure. If they have changed, it is another `Unstaged`,
-        or Busy after ATTEMPTS_MAX copies.
+        The command runs under a lease, and cannot wait. So the caller stages the copy through the `Unstaged`, and runs
+        `command` again. If `sources` are unchanged then, the result is a `Staged` or a Failure. Otherwise it is another
+        `Unstaged`, or Busy after ATTEMPTS_MAX copies.
         """
         last = self._attempts.get(id(command))
         if last is not None and (last.sources == sources or last.number == ATTEMPTS_MAX):
@@ -157,7 +157,9 @@ class Copying:
         return min((each.ended_ms + kept_ms for each in self._attempts.values()), default=inf)
 
     def ask_if_lost(self, slot: int, row_key: bytes, stub: bytes, then: Callable[[bool], None]) -> None:
-        """Tells `then` whether every owner answers that it lacks the copy which `stub` names, both staged and in its record."""
+        """Asks the owners for the copy that `stub` names. `then` gets True if all answer that they have neither staged nor
+        stored it.
+        """
         topology = self._topology
         owners = [each for each in topology.sets[topology.owner_set[slot]].writers if each not in topology.former]
         question = FindStaged(self._peers.next_id(), topology.epoch, slot, row_key, stub)

@@ -322,7 +322,10 @@ def check_batch(batch: RowBatch) -> CheckedBatch:
 
 
 def _check_row(row_key: bytes, record: bytes, states: dict[bytes, bytes]) -> int:
-    """Checks a record or a head, and returns its greatest stamp. If the memtable needs it decoded, that goes into `states`."""
+    """Checks a record or a head from a backup, and returns its greatest stamp. Raises RecordDamaged.
+
+    If the memtable needs the record in decoded form, that form is added to `states` under the row key.
+    """
     if not is_head(record):
         stamp = check_record(record)
         if (state := indexed_if_large(record)) is not record:

@@ -127,7 +127,10 @@ class Transfer:
         return with_collection(record, with_trees(state, self._trees_within(state.trees, bytes_max)))
 
     def _trees_within(self, trees: Sequence[Tree], bytes_max: int) -> list[Tree]:
-        """Returns equal trees, whose pages are staged if they take more than `bytes_max`. Raises RecordDamaged if that fails."""
+        """Returns the trees, after writing their pages to the disk if these take more than `bytes_max` of memory.
+
+        Raises RecordDamaged if that write fails.
+        """
         if sum(tree.memory_bytes - tree.root.memory_bytes for tree in trees) <= bytes_max:
             return list(trees)
         self.has_staged = True

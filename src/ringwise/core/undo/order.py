@@ -23,7 +23,7 @@ LOW_ON_SPACE = "a disk has too little room for both the flush and its keys"
 
 
 class Mode(IntEnum):
-    """Says what happens to a key that has another value now."""
+    """Says what an undo does with a key that has got another value since the flush."""
 
     KEEP = 0
     REPLACE = 1
@@ -112,6 +112,8 @@ def share_out(
 
 
 def verdict_of_both(first: int, second: int) -> int:
-    """Returns the `Verdict` for a value that is merged in parts, from that of the parts so far and that of the next part."""
+    """Combines two outcomes (`Verdict`) of a value that is written back in parts: that of the parts so far, and that of the
+    next.
+    """
     is_first_decisive = first in (Verdict.WRITTEN, Verdict.MERGED, Verdict.OTHER_TYPE)
     return first if is_first_decisive and second != Verdict.OTHER_TYPE else second

@@ -48,7 +48,7 @@ _LASTING_CODES = {Refused.code, WrongType.code, OverQuota.code}
 
 
 class Means(NamedTuple):
-    """Has the protocols of a node by which keys are read and written."""
+    """The protocols of a node that a `KeyWriter` uses: to run steps, to read keys, and to stage large copies."""
 
     run: Callable[[bytes, Step, Level, Sink, int, Bucket], None]
     reads: ReadCoordinator
@@ -234,7 +234,10 @@ class KeyWriter:
         return verdict
 
     def _place(self, saved: SavedKey, shown: Sibling, wall_ms: int) -> Verdict:
-        """Writes a large collection if its key is absent, or has a different value that is to be replaced. Raises Failure."""
+        """Writes a saved large collection back, and returns the outcome. Raises Failure.
+
+        It writes only if the key is absent, or if the key has a different value and the order's mode is REPLACE.
+        """
         bucket = self._bucket
         role = shown.content_type
         replaces = self._order.mode is Mode.REPLACE

@@ -57,7 +57,10 @@ class ArrivedWrite(Struct, eq=False):
         return False
 
     def follows(self, local: bytes) -> bool:
-        """Returns whether the write was made from the record `local`, and so may replace it without a merge (V1)."""
+        """Returns whether the write was made from the record `local`, and so may replace it without a merge (V1).
+
+        The result is always False if the write's record is empty, or has the sender's own Paxos promise (`may_replace_base`).
+        """
         return bool(self.record) and local[CHECKSUM] == self.base and may_replace_base(self.record)
 
     def merge_large(self, local: bytes, record: bytes) -> bytes:

@@ -47,7 +47,8 @@ class CacheWrites:
     def refusal_as_fallback(self, message: Write, chunk: Chunk) -> int:
         """Returns the code with which this fallback node refuses writes to a cache, or 0 if it may take them.
 
-        It refuses if the owners have changed since, or it would lack a whole record: its hint would then make owners evict.
+        It refuses if a slot's owners have changed since the message's epoch, or if a write is only the change of a large
+        value. It would then have a hint without a whole record, and such a hint makes the owner evict the key.
         """
         if chunk.row_keys and is_memory_row(chunk.row_keys[0]):
             if any(self._topology.changed[slot] > message.epoch for slot in chunk.slots):
@@ -63,7 +64,7 @@ class CacheWrites:
         return False
 
     def may_lack_evicted_write(self, write: ArrivedWrite) -> bool:
-        """Returns whether a write, of a key without a record here, may be the update of an outdated copy.
+        """Returns whether an arriving update may have been made from an outdated copy, for a key without a record here.
 
         That is possible if this node has evicted a write that some owner has missed. It is ruled out for a SET, which reads
         nothing, and for the write of a leaseholder, which has heard of the eviction with its grant.
@@ -85,10 +86,10 @@ class CacheWrites:
         return is_repair and self._eviction.may_be_overwritten(write.slot, write.row_key, write.record)
 
     def evicts_or_fetches(self, write: ArrivedWrite, local: bytes, record: bytes) -> bool:
-        """Handles a `record` that a cache cannot merge, and returns True. Returns False for any other record.
+        """Handles an arriving `record` that a cache cannot merge, and returns True. Returns False for any other record.
 
-        An empty record makes this node evict its outdated copy. A part of a collection that it lacks makes it fetch the
-        whole.
+        If `record` is empty, the sender has evicted a later write, so this node evicts its own copy, `local`. If `record` is
+        only a part of a collection that this node lacks, this node fetches the whole collection.
         """
         if not record:  # This node has missed a write, which the sender has evicted since.
             self._eviction.evict_outdated(write.slot, write.row_key, local)

@@ -73,7 +73,9 @@ class Indexing:
         self._store.compute(partial(_indexed, write.sent), self._made)
 
     def _made(self, chunk: Chunk | BaseException) -> None:
-        """Takes the worker's result, gives it the next chunk, and stores the writes that no longer have to wait."""
+        """Takes the chunk that the worker has indexed, starts the next one, and stores the writes that no longer have to
+        wait.
+        """
         write, ends = self._unindexed.popleft()
         if self._unindexed:
             self._index_next()

@@ -115,7 +115,10 @@ class LargeValues:
         return False
 
     def _join(self, write: ArrivedWrite) -> None:
-        """Merges a record into a large collection in slices. The write then begins again, which only makes its late reply."""
+        """Merges the write's record into this node's large collection in the background, and then resumes the write.
+
+        By then the store has the result, so the resumed write only has to send its late reply.
+        """
 
         def joined(state: bytes | None) -> None:
             if state is None:

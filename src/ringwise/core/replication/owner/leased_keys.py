@@ -34,10 +34,10 @@ class LeasedWrites:
             self._granter.note_sets(chunk.row_keys, chunk.records)
 
     def meet_set(self, write: ArrivedWrite, before: bytes, is_stored: bool = True) -> None:
-        """Reports in the write's reply a SET that came while the key was leased, if the write wins over that SET.
+        """Tells the sender of a write, in its reply, if the write hides a plain SET that came while the key was leased.
 
-        It also tells the granter of leases, if the write is the leaseholder's update and the SET was visible in the record
-        `before`. A write that is not stored yet is assumed to win.
+        The granter of leases is told, too, if the write is the leaseholder's update, and the SET was still visible in the
+        earlier record `before`. Without `is_stored`, the write is assumed to hide the SET, and only the granter is told.
         """
         row_key = write.row_key
         granter = self._granter
@@ -53,9 +53,10 @@ class LeasedWrites:
             granter.on_hidden_set(write.slot, row_key, overlapping, write.record, write.message.span)
 
     def report_contest(self, write: ArrivedWrite, record: bytes, state: bytes, stamp: int) -> None:
-        """Marks a SET as contested in its reply if an update may have read it, so that it must not simply be written again.
+        """Marks a hidden SET as *contested* in its reply if an update may have read it, so that it is not simply written
+        again.
 
-        `record` is the SET's record. In the merged `state`, a version with the greater `stamp` wins over it.
+        `record` is the SET's record. In the merged `state`, a version with the greater `stamp` hides it.
         """
         leaseholder = self._granter.leaseholder_of(write.row_key)
         is_replaced = shadowing.is_replaced(record, state) or has_found(self._proposals, write.row_key, record, stamp)

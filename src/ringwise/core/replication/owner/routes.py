@@ -25,7 +25,7 @@ class Route(Enum):
 
 
 class Finding(IntEnum):
-    """How this node's record stands to the write. The first of these that is true counts."""
+    """How this node's own record relates to an arriving write. If several cases apply, the first one counts."""
 
     LINEARIZABLE = 0  # The key is linearizable, or about to become so, and the write is an ordinary one.
     EVICTED = 1  # This node has evicted a write that the sender may have missed.

@@ -101,10 +101,10 @@ class ReadsAtOwner:
         self._deadlines = self._timers.watch(self.open, HEDGES * shared.config.hedge_ms, self._check)
 
     def take_over(self, batch: ReadBatch, ordinal: int) -> bool:
-        """Sends the readers of a read to an owner, except those that need the members here. Returns whether no reader
-        remains.
+        """Removes from a read the readers that an owner can serve, and returns whether no reader remains.
 
-        It does nothing if no owner is up.
+        A reader that needs the OUTLINE gets it from an owner, and one that needs an OWN_COPY gets NotHere. Readers that need
+        the MEMBERS stay. Nothing happens if no owner is up.
         """
         level = batch.level
         bucket = batch.bucket

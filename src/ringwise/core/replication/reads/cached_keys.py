@@ -11,9 +11,10 @@ from ringwise.core.replication.reads.batch import ReadBatch
 def may_be_remnant(
     shared: SharedState, batch: ReadBatch, ordinal: int, record: bytes, others: list[bytes], is_flagged: bool
 ) -> bool:
-    """Returns whether the merged `record` may be an outdated copy, which read repair must not spread to a majority.
+    """Returns whether the merged `record` may be outdated, because the owners that lack it may have evicted a later write.
 
-    For the read of an update it returns False, but tells the reader if few owners have the record.
+    Read repair must not spread such a record to a majority. For the read of an update, the result is always False, and the
+    reader's `few_owners_have` is called instead.
     """
     have = len(others) - others.count(b"")
     lack = len(others) - have if batch.records[ordinal] else batch.copies_read(ordinal) - have

@@ -49,7 +49,7 @@ def count_beside_owner(batch: ReadBatch, ordinals: Sequence[int]) -> None:
 
 
 def on_new_machine(fallbacks: Fallbacks, batch: ReadBatch, ordinals: Sequence[int], node: NodeId) -> list[int]:
-    """Returns the ordinals for which no other node on the machine of `node` has counted."""
+    """Returns those of the reads `ordinals` that no node on the same machine as `node` has answered yet."""
     new: list[int] = []
     for replicas, some in batch.by_set(ordinals):
         domain = fallbacks.failure_domain(replicas)
@@ -58,9 +58,9 @@ def on_new_machine(fallbacks: Fallbacks, batch: ReadBatch, ordinals: Sequence[in
 
 
 def _is_copy(reply: bytes, local_record: bytes) -> bool:
-    """Returns whether a fallback node's reply shows a full copy, and not only the changes that it has kept for an owner (V3).
+    """Returns whether a fallback node has a full copy of the key, and not only some changes that it keeps for an owner (V3).
 
-    A reply that has only the changes on top of this node's record shows a full copy if that record is one.
+    If its `reply` is a delta on top of `local_record`, this node's record, then `local_record` is judged instead.
     """
     record = local_record if deltas.is_delta(reply) else reply
     return bool(record) and not versions.is_partial(record)

@@ -37,9 +37,9 @@ class LargeReads:
         self._sent = sent
 
     def takes_over(self, request: ReadRequest, link: Link, message: ReadReply) -> bool:
-        """Begins the fetches that the answers in a reply need before they count, and has the other answers counted.
+        """Takes over a peer's reply if any of its answers needs a fetch of a large value, and returns whether it has.
 
-        Returns False if the request needs no fetch. The caller then counts the reply itself.
+        It then starts the fetches, and has the other answers counted. After False, the caller counts the reply itself.
         """
         batch = request.batch
         parts = [each for each in message.differing if each[1][FORM_AT : FORM_AT + 1] in _PARTS]
@@ -101,15 +101,15 @@ class LargeReads:
         return ordinals
 
     def is_restored(self, batch: ReadBatch) -> bool:
-        """Returns whether the batch fetches a collection that was damaged here and is still arriving, which may take long
-        (S4).
-        """
+        """Returns whether the batch is the fetch of a damaged collection, whose copy is still arriving from a peer (S4)."""
         return batch.level is None and self._catch_up.is_copying(batch.row_keys[0])
 
     def _fetch(
         self, request: ReadRequest, link: Link, ordinal: int, reply: bytes, known: bytes, tries: int = FETCHES_MAX
     ) -> None:
-        """Fetches what this node, with the state `known`, lacks of the value of which the peer has sent `reply`."""
+        """Fetches the changes of a large value that the peer's stub or excerpt `reply` shows, and this node's state `known`
+        lacks.
+        """
         then = partial(self._fetched, request, link, ordinal, reply, tries - 1)
         batch = request.batch
         slot = batch.slots[ordinal]

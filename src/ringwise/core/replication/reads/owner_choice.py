@@ -26,7 +26,9 @@ class OwnerChoice:
         self._rotation = 0  # spreads the requests over the owners
 
     def fewest(self, batch: ReadBatch) -> Mapping[NodeId, Sequence[int]]:
-        """Returns the ordinals to ask of each owner, for a batch whose owners are all up."""
+        """Chooses as few owners as the reads need, and returns the ordinals to ask of each. All owners of the batch must be
+        up.
+        """
         # hot path
         self._rotation += 1
         if not batch.is_mixed:
@@ -131,10 +133,10 @@ class OwnerChoice:
         return candidates
 
     def least_delay_ms(self, batch: ReadBatch) -> float:
-        """Returns the age of the oldest unanswered read at the least delayed owner, up to half a request timeout.
+        """Returns how long even the quickest owner of the batch has left a read unanswered, up to half a request timeout.
 
-        A slow read waits so much longer before it asks a further owner. If all owners are behind, that request would be no
-        quicker, and add to their load (B3).
+        A slow read waits so much longer before it asks a further owner. If all owners are behind, a further request would be
+        no quicker, and would add to their load (B3).
         """
         now_ms = self._now.now_ms
         delays_ms = []

@@ -201,10 +201,10 @@ class ReadCoordinator:
         return self.open.setdefault(code, batch)
 
     def _with_coordinator(self, batch: ReadBatch, slot: int, level: Level, bucket: Bucket) -> ReadBatch:
-        """Returns the batch for a read that has to see the writes which this node has forwarded (R13).
+        """Returns the batch for a read, chosen so that the read sees the writes which this node has just forwarded (R13).
 
-        If the read could miss such a write of the slot, that is a batch which asks the write's coordinator. Else it is
-        `batch`.
+        That is `batch`, unless the read could miss such a write of the slot. Then it is a batch that asks the write's
+        coordinator.
         """
         owner_set = self._owner_set[slot]
         owner = self._forwarding.recent_coordinator(slot, batch.need)

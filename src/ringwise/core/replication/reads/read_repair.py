@@ -141,10 +141,10 @@ class ReadRepair:
     # -- beyond the paper
 
     def _is_answered_otherwise(self, batch: ReadBatch, ordinal: int, record: bytes, others: list[bytes]) -> bool:
-        """Answers a read that must not be repaired, and returns whether this read is one.
+        """Answers a read without read repair if its key must not be repaired, and returns whether it has.
 
-        A linearizable key is read again by consensus. A cache's record that may be outdated is shown as it is. For any other
-        read, a node that is no owner keeps a large value for the next read.
+        A linearizable key is read again by consensus. A cache's record that may be outdated is shown as it is. In the other
+        cases, a node that is no owner may cache a large value for the next read.
         """
         row_key = batch.row_keys[ordinal]
         sink = batch.sinks[ordinal]

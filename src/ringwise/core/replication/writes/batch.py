@@ -133,8 +133,10 @@ class WriteBatch(QuorumBatch[WriteRequest]):
 
     @property
     def span(self) -> int:
-        """Returns how widely the writes must be acknowledged: WIDE, ONE_DATACENTER or FEW_OWNERS (V5). A repair counts as
-        WIDE.
+        """Returns which owners have to acknowledge the writes (V5).
+
+        That is FEW_OWNERS for less than a majority, ONE_DATACENTER for a local majority, and otherwise WIDE, as for any
+        repair.
         """
         if self.is_repair:
             return WIDE
@@ -159,10 +161,10 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         return self.has_collections and any(collection_sync.is_stub(self.sent[1][i]) for i in ordinals)
 
     def may_follow_greater_stamp(self, ordinal: int) -> bool:
-        """Returns whether this SET may have begun after a majority had stored a version with a greater stamp (V5).
+        """Returns whether a majority may have stored a version with a greater stamp before this SET began (V5).
 
-        That is ruled out once half of the owners have acknowledged it without an objection. This node counts among them even
-        before it has logged the SET. Call it before counting an objection.
+        That is ruled out once half of the owners have acknowledged the SET without reporting such a stamp. This node counts
+        among them even before it has logged the SET. Call it before counting an acknowledgement that reports one.
         """
         replicas = self.sets[ordinal]
         without = self.tally.answered(ordinal)
@@ -211,7 +213,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
 def dot_of(record: bytes, actor_prefix: bytes) -> Dot | None:
     """Returns the dot of the last version that this node has written in a record, or None if there is none or it is no value.
 
-    Actors that begin with `actor_prefix` date from the node's last start, so their versions count as later (V2).
+    `actor_prefix` begins the actors that this node has used since its last start. Their versions count as the latest (V2).
     """
     own = [
         each
@@ -237,7 +239,7 @@ class WriteBatches:
         self.proposed = shared.proposals  # V2: records that were proposed by Paxos, and whose dots are used up
 
     def avoid_proposed(self, row_key: bytes) -> None:
-        """Makes the next write of the key use a new actor, if this node has proposed a record for the key.
+        """Makes the next write of the key use a new actor, if a step of this node has proposed a record for it by Paxos.
 
         Call it before a write that does not replace the proposed record. The store lacks that record's dots, so they would be
         issued again (V2).

@@ -61,7 +61,10 @@ class WriteFrames:
         return encode_chunk(pick(batch.slots), pick(batch.row_keys), pick(batch.sent[0]), pick(batch.sent[1]))
 
     def to_offer(self, batch: WriteBatch, peer: NodeId, ordinals: Sequence[int]) -> set[int]:
-        """Returns the indexes in `ordinals` of the large collections of which the peer may have missed an earlier change."""
+        """Returns which writes, by index in `ordinals`, the peer gets as offers: stubs from which it fetches what it lacks.
+
+        These are the writes of large collections of which the peer may have missed an earlier change.
+        """
         # hot path
         hints = self._hints
         if (hints.ready and not hints.waiting) or not batch.has_collections or batch.in_pages:
@@ -75,7 +78,7 @@ class WriteFrames:
         }
 
     def offer(self, batch: WriteBatch) -> None:
-        """Encodes a batch as offers, from which its owners fetch what they lack, and logs the records that have changed here."""
+        """Encodes a batch with stubs for its large values, so that the owners fetch what they lack. Logs the changed records."""
         changed = [row[:4] for row in batch.rows if row[2] != row[3][:8]]
         if changed and batch.local:
             self._shared.journal.log_staged(encode_rows(changed))

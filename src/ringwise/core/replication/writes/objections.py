@@ -40,7 +40,9 @@ class Objections:
         self.count_unless_waiting(batch)
 
     def count_unless_waiting(self, batch: WriteBatch) -> Container[int]:
-        """Counts the objections that need not wait for other owners. Returns the ordinals of the SETs whose objections do."""
+        """Counts a batch's objections, except for the SETs that still wait for other owners. Returns the ordinals of those
+        SETs.
+        """
         waiting = self._waiting_sets(batch)
         self._count_objections(batch, waiting)
         return waiting
@@ -107,8 +109,7 @@ class Objections:
         return not has_found(self._batches.proposed, row_key, record, batch.greater_stamps[ordinal])
 
     def _contested(self, batch: WriteBatch) -> set[int]:
-        """Returns the hidden SETs that must not be written again yet, because an update may have read them at an owner that
-        has not answered.
+        """Returns the ordinals of the hidden SETs that have to wait, because an update may have read them at a silent owner.
 
         Such a SET waits until that owner answers, or until a later write replaces the SET here. With W above two, even a
         replaced SET waits until the answers show that no majority had the greater stamp before it began. If the silent owner
@@ -135,7 +136,7 @@ class Objections:
         return found
 
     def _check(self, batch: WriteBatch) -> float:
-        """Counts a batch's uncontested objections once the other owners are overdue, and returns when they are."""
+        """Counts a batch's objections to uncontested SETs once the other owners' answers are overdue. Returns that deadline."""
         slow_ms = batch.started_ms + self._peers.hedge_ms(())
         if not (batch.objections and batch.id in self._batches.sent):
             del self._objected[batch.id]

@@ -167,9 +167,9 @@ class ShadowedWrites:
             self._fail(batch, ordinal, fault.failure)
 
     def _write_above(self, batch: WriteBatch, ordinal: int) -> None:
-        """Writes a hidden SET again above the greater stamp, or the write that has replaced it, if the stamp can hide that
-        one.
+        """Writes a hidden SET again, with a stamp above the one that hides it.
 
+        If another write has replaced the SET meanwhile, that write is raised instead, provided that the stamp can hide it.
         The outcome is unknown if a second write is not safe, as when the client has given up or the key has become
         linearizable.
         """
@@ -244,9 +244,10 @@ class ShadowedWrites:
         return self._batches.find_write(row_key, dot) or self._ended.get(write_id) or self._ended_before.get(write_id)
 
     def note_narrow(self, writes: Iterable[tuple[bytes, bytes]], span: int) -> None:
-        """Remembers which versions these narrow writes have seen, if they may have replaced a wider SET that is under way.
+        """Remembers which versions these writes have replaced, if they are narrower than a SET that is under way.
 
-        Each write is a row key and a record. It has ended on this node, or has come from another coordinator.
+        Each write is a row key and a record, and has ended on this node or has come from another coordinator. `span` says
+        which owners they have needed (`WriteBatch.span`).
         """
         if self._loading or any(sent.blind and sent.span < span for sent in self._batches.sent.values()):
             for row_key, record in writes:

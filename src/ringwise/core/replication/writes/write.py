@@ -260,9 +260,11 @@ class WriteCoordinator:
             self._note_sets((row_key,), (record,))
 
     def _stamp_for(self, write: Write, forwarded: int, slot: int, local_record: bytes) -> int:
-        """Returns the stamp for a write: the `forwarded` one if it is above all that the write replaces, and else a new one.
+        """Returns the stamp for a write: the `forwarded` stamp if that is above all that the write replaces, and else a new
+        one.
 
-        Raises a Failure if the client's context is too far in the future, unless the key has a stamp as great (V7).
+        It is 0 for a `derived` write, such as a merge of siblings, which goes just above its context (V6). Raises a Failure
+        if the client's context is too far in the future, unless the key has a stamp as great (V7).
         """
         wall_ms = self._now.wall_ms
         greatest = versions.max_stamp(local_record)
