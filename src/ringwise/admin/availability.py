@@ -43,7 +43,9 @@ class Verdict(NamedTuple):
 
 
 class Availability:
-    """What the clients of the node `me` can do. That node reaches the members `up`, of which the `writers` take writes."""
+    """Works out which keys the clients of the node `me` can read and write. `up` has the members that `me` reaches, and
+    `writers` those of them that take writes.
+    """
 
     def __init__(self, document: Document, me: NodeId, up: Set[NodeId], writers: Set[NodeId]) -> None:
         self._document = document
@@ -60,7 +62,7 @@ class Availability:
         return Shares(*(sum(count for can, count in able if can[kind]) / len(slots) for kind in range(3)))
 
     def _can(self, number: int, level: Level) -> tuple[bool, bool, bool]:
-        """Returns whether clients can read, update and SET the keys of the set of owners with this `number`."""
+        """Returns whether clients can read, update and SET, at this level, the keys whose owners are `Topology.sets[number]`."""
         topology = self._topology
         read, write = (
             topology.reachable(number, scope, self._up.__contains__)
@@ -113,8 +115,8 @@ class Availability:
         return Verdict(tone, text, " ".join(details))
 
     def _buckets(self, default: Level, usual: Shares) -> list[str]:
-        """Returns a sentence for each bucket that is not fully available, unless its shares are the `usual` ones of the
-        headline.
+        """Returns a sentence on what clients can do in each bucket that is not fully available. It skips a bucket whose
+        shares equal `usual`, the shares at the `default` level, which the verdict's headline states already.
         """
         of_cluster = LOCAL_QUORUM if self._topology.spans_datacenters else QUORUM
         known = {(default, range(SLOTS)): usual}

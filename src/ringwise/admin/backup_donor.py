@@ -43,7 +43,9 @@ class Attempt(NamedTuple):
 
 
 class DamageFound(NamedTuple):
-    """Tells that an attempt to read a task has met damage, and in which nodes' snapshots. It comes instead of the `TaskRead`."""
+    """Reports that an attempt to read a task has failed on damaged data. `texts` describes the damage in each node's
+    snapshot.
+    """
 
     texts: dict[NodeId, str]
 
@@ -176,7 +178,9 @@ class BackupDonor:
             yield
 
     def _fetch(self, paths: Paths) -> dict[NodeId, str]:
-        """Fetches files for which `FetchedFiles.held` has reserved room. Returns the errors by the node of their snapshot."""
+        """Downloads these files, for which `FetchedFiles.held` must have reserved room. Returns an error text for each node
+        whose snapshot has an unusable file.
+        """
         with ThreadPoolExecutor(FETCHED_AT_ONCE) as pool:
             fetches = [(node, pool.submit(self._fetched.fetch, path)) for node in paths for path in paths[node]]
         damage = {}

@@ -384,7 +384,9 @@ def _notes(cluster: ClusterStatus) -> list[str]:
 
 
 def shared_machines(members: list[MemberStatus]) -> dict[str, list[MemberStatus]]:
-    """Returns the members by machine, for the machines that run several members but not their whole data centre."""
+    """Returns each machine that runs several members, with these members. A machine that runs all members of its data centre
+    is left out.
+    """
     machines: dict[str, list[MemberStatus]] = {}
     for member in members:
         machines.setdefault(member.machine, []).append(member)

@@ -50,8 +50,8 @@ class Flush(NamedTuple):
 def flushes_in(notes: Collection[FlushNote], members: int) -> list[Flush]:
     """Returns the flushes that the notes of all members describe, the oldest first. `members` is the size of the cluster.
 
-    The note of a member that was away spans several epochs. If no other note dates a bucket's flush exactly, the flush gets
-    the earliest possible epoch that no exactly dated flush has. So it is not mistaken for such a flush, or for a later one.
+    A flush is numbered by its epoch, but the note of a member that was away gives only a range of epochs. If no other note is
+    exact, the flush gets the earliest epoch in that range that no exact note has. So it is not mistaken for another flush.
     """
     exact = {note.epoch for note in notes if note.before + 1 == note.epoch}
     named: defaultdict[bytes, list[tuple[FlushNote, FlushedBucket]]] = defaultdict(list)

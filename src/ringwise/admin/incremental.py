@@ -135,7 +135,9 @@ class IncrementalUpload:
 
 
 def listed_in(keys: Iterable[str]) -> dict[str, str]:
-    """Returns the backups with a file list among these keys, the oldest first, each with the key of its summary or ""."""
+    """Finds the backups whose file lists are among these object keys. Returns their names, the oldest first, each with the
+    key of its summary, or "" if it has none.
+    """
     keys = sorted(keys)
     summaries = {found[1]: found[0] for found in map(SUMMARY_KEY.fullmatch, keys) if found}
     return {found[1]: summaries.get(found[1], "") for found in map(_LIST_KEY.fullmatch, keys) if found}
@@ -207,7 +209,9 @@ def files_of(store: ObjectStore, name: str, key: str, directory: Path) -> dict[P
 
 
 def sweep(store: ObjectStore) -> None:
-    """Deletes the objects that no file list names, and summaries without one. Raises StoreError and BackupUnusable."""
+    """Deletes the stored files that no file list names, and the summaries of backups that have no file list. Raises
+    StoreError and BackupUnusable.
+    """
     unused = set(filter(_FILE_KEY.fullmatch, store.objects(FOLDER)))
     read: set[str] = set()
 

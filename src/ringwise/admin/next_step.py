@@ -184,7 +184,9 @@ def _start_or(cluster: ClusterStatus, members: Members, last_resort: str, comman
 
 
 def _loss_text(cluster: ClusterStatus) -> str:
-    """Returns a further sentence on what is lost with the members that are down, or "" if a majority has all their writes."""
+    """Returns a sentence to append to the advice, which says what is lost if the members that are down are given up. Returns
+    "" if every slot keeps a majority of its owners.
+    """
     parts = []
     if cluster.slots_without_copy:
         parts.append(f"all keys in {cluster.slots_without_copy:,} slots are lost, unless a backup has them")
@@ -197,8 +199,8 @@ def _loss_text(cluster: ClusterStatus) -> str:
 
 
 def _free_space(members: Members) -> NextStep | None:
-    """Advises members with full disks to delete their set-aside folders. Call it only while the other members have all data, so
-    that no such folder has the last copy of a key.
+    """Advises to delete the old data that healing has set aside on members whose disks are full. Call it only while the other
+    members have all data, so that the last copy of a key is not deleted.
     """
     full = [each for each in _having(NO_ROOM, members) if "set_aside" in each.notes]
     if not full:

@@ -224,7 +224,7 @@ class ObjectStore:
 
     def reader(self, key: str, size: int, show: Callable[[float], None], ahead_bytes: int = 0) -> BinaryIO:
         """Returns an object of `size` bytes as a stream that can seek. Each request fetches `ahead_bytes`, or by default
-        READ_BYTES. `show` gets the offset as a share of the size.
+        READ_BYTES. Before each request, `show` is called with the progress, from 0 to 1.
         """
 
         def read(start: int, count: int) -> bytes:

@@ -117,7 +117,7 @@ def _missed_keys(infos: Mapping[str, Mapping[str, str]]) -> Counter[str]:
 
 
 def _errors(member: MemberStatus, info: Mapping[str, str]) -> int:
-    """Returns how many error replies a member has sent, apart from those that client libraries expect."""
+    """Returns how many error replies a member has sent, without those that client libraries handle routinely, such as MOVED."""
     hints = sum(int(info.get(f"errorstat_{code}", "0").removeprefix("count=")) for code in ("MOVED", "NOSCRIPT"))
     return (
         int(info.get("total_error_replies", 0)) - hints - member.refused_commands.get("client|maint_notifications", 0)

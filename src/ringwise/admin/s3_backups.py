@@ -46,7 +46,7 @@ class S3Backups:
         self._warn = warn
 
     def listed(self) -> list[SavedBackup]:
-        """Returns all backups of the prefix, the oldest first, as far as the keys, sizes and times of its objects tell."""
+        """Returns all backups under the prefix, the oldest first. It reads no object, so their details are approximate."""
         objects = self.store.objects()
         url = self.store.url
         summaries = incremental.listed_in(objects)
@@ -63,7 +63,7 @@ class S3Backups:
         return sorted(listed)
 
     def catalog(self) -> list[SavedBackup]:
-        """Does what `listed` does, but reads an object of each backup for its exact state, its end, and its snapshots."""
+        """Returns all backups, as `listed` does, but reads an object of each to get its exact state, end time and snapshots."""
         with ThreadPoolExecutor(REQUESTS_AT_ONCE) as pool:
             return [each for each in pool.map(self._described, self.listed()) if each is not None]
 

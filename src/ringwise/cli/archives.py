@@ -39,11 +39,11 @@ def unpacked(source: Path | str) -> Iterator[Path]:
 
 @contextmanager
 def opened(source: Path | str, *, partial: bool, whole: bool) -> Iterator[tuple[Path, dict[Path, RemoteFile]]]:
-    """Gives the block a directory with the backup, and the files that are still to be fetched, by their paths in the
-    directory.
+    """Gives the `with` block a directory with the backup, and the files that are not fetched yet, by their paths there.
 
-    Unless `whole` is set, the files with rows are left for later if the source allows that, which stdin does not. They are
-    also left if a backup in S3 lacks some members and `partial` is not set, because the caller will refuse that backup.
+    The files with rows are fetched later, unless `whole` is set or the source does not allow that, as stdin does not. Even
+    with `whole`, they are not fetched if a backup in S3 lacks some members and `partial` is not set: the caller will refuse
+    it.
     """
     if isinstance(source, Path) and not is_archive(source):
         yield source, {}

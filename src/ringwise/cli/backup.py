@@ -170,7 +170,7 @@ def _target_of(directory: Path | str, download: bool, keep: int | None, as_json:
 
 
 def _is_at(node: NodeClient, member: Member, document: Document) -> bool:
-    """Returns whether the node is this member, or a process that shares its client port."""
+    """Returns whether `node` leads to this member, or to a process that shares the member's client port."""
     asked = bytes.fromhex(node.info()["node_id"])
     return any(each.id == asked and (each.host, each.port) == (member.host, member.port) for each in document.members)
 
@@ -205,8 +205,8 @@ def _prune(target: Path | S3Backups | BinaryIO, document: Document, newest: str,
 
 
 def _make_directory(directory: Path, is_needed: bool) -> None:
-    """Creates the directory of the backups on this machine. Unless it `is_needed`, errors are ignored, because only nodes on this
-    machine use it, and they report its lack themselves. Otherwise they raise ClickException.
+    """Creates the directory of the backups on this machine. If it `is_needed` for a download, an error raises ClickException.
+    Otherwise errors are ignored, because only nodes on this machine use the directory, and they report it if it is missing.
     """
     try:
         directory.mkdir(parents=is_needed, exist_ok=True)
@@ -224,8 +224,8 @@ def _make_snapshots(
     name: str,
     *words: str,
 ) -> Results:
-    """Has each member make a snapshot with RW.BACKUP `action`, and returns the results of those that succeed. Agreed steps on
-    groups are paused until each snapshot has its last write (R12).
+    """Has each member make a snapshot with RW.BACKUP `action`, and returns the results of the members that succeed. The
+    members pause their agreed steps on groups until no snapshot takes further writes (R12).
     """
     pausing = {member: each for member, each in clients.items() if member not in failures}
     too_late: dict[Member, str] = {}

@@ -89,7 +89,9 @@ def last_before(source: Path | str, moment: datetime, partial: bool) -> Path | s
 
 
 def choices_at(source: Path | str) -> str:
-    """Returns what the operator can do if the backup that `source` leads to lacks some members."""
+    """Returns the advice for an operator whose chosen backup lacks some members: say --partial, or name the newest complete
+    backup at `source`, if there is one.
+    """
     try:
         catalog = catalog_at(source)
     except click.ClickException, StoreError:
@@ -109,7 +111,7 @@ def has_ended(backup: SavedBackup, before: datetime | None) -> bool:
 
 
 def _warn_of_dates(catalog: list[SavedBackup]) -> None:
-    """Warns of names and ends in the future. A name comes from the command's clock, and an end may come from the nodes'."""
+    """Warns of each backup whose name or end time lies in the future, which means that a clock was ahead."""
     for warning in future_warnings(each.name for each in catalog):
         warn(warning)
     for each in catalog:

@@ -214,8 +214,8 @@ def _give_up_records(directory: Path, name: str, slots: int, yes: bool) -> tuple
 
 
 def _other_members(document: Document, me: bytes, node: NodeClient, force: bool) -> list[Member]:
-    """Returns all members except `me`. Without `force`, it raises ClickException if those that run have every write that was
-    acknowledged at `quorum`, since replacing the node then loses nothing.
+    """Returns all members except `me`. Without `force`, it raises ClickException if the running members have every write that
+    was acknowledged at `quorum`, because `ringwise replace` then loses nothing.
     """
     others = {member: client for member, client in clients_of(document, node).items() if member.id != me}
     down = [member.id for member, client in others.items() if not _is_running(member, client)]
@@ -231,7 +231,9 @@ def _other_members(document: Document, me: bytes, node: NodeClient, force: bool)
 
 
 def _is_running(member: Member, client: NodeClient) -> bool:
-    """Returns whether the member answers. A node with another id does not count, but one that refuses to tell its id does."""
+    """Returns whether the member runs at its address. That is so if a node there answers with the member's id, or with an
+    error, as for a wrong password.
+    """
     try:
         return client.info("ringwise").get("node_id") == member.id.hex()
     except CallError as error:

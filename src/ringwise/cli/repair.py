@@ -61,7 +61,7 @@ def _print(status: dict[str, Any]) -> None:
 
 
 def _is_complete(status: dict[str, Any]) -> bool:
-    """Returns whether a round of repair has left nothing out, and prints on stderr what it has left out."""
+    """Returns whether a round of repair has covered all slots with all peers. Prints on stderr what the round has skipped."""
     lines = [f"{counted(each['slots'], 'slot')} with {each['peer']}: {each['text']}" for each in status["left_out"]]
     for line in lines:
         click.echo(f"left out: {line}", err=True)

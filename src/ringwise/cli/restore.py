@@ -192,7 +192,9 @@ def _restore(donor: BackupDonor, share: Share, node: NodeClient, as_json: bool) 
 
 
 def _begin(backup: Backup, node: NodeClient) -> tuple[NewCluster, dict[Member, NodeClient]]:
-    """Gives the cluster the buckets of the backup, unless an earlier run has. Also returns a client for each member."""
+    """Begins or resumes the restore, which gives the cluster the buckets of the backup. Returns the cluster that is being
+    restored, and a client for each member.
+    """
     # Other snapshots give other records, which a second run must not mix with those of the first.
     name = f"{backup.name}-{xxh32_hexdigest(b''.join(sorted(backup.snapshots)))}"
     saved = backup.document

@@ -131,7 +131,7 @@ def _merge_bucket(backup: Backup, saved: BucketRules, target: str, node: NodeCli
 
 
 def _parts_in(backup: Backup, bucket: Bucket, show: Callable[[int], None]) -> Iterator[tuple[bytes, SavedPart]]:
-    """Yields each key that exists in a saved bucket, once with each part of its value. `show` gets the present slot."""
+    """Yields (key, part) for each part of each live value in a backup's bucket. `show` is called with the slot being read."""
     for slot, row_key, record in records_in(backup, {bucket.prefix}):
         show(slot)
         key = key_of(row_key)

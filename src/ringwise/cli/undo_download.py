@@ -84,7 +84,9 @@ def _let_members_erase(flush: Flush, members: Members, node: NodeClient) -> None
 
 
 def _fetch(members: Members, flush: Flush, document: Document, directory: Path) -> list[Snapshot]:
-    """Makes a backup of the members' snapshots of the flush. Raises OSError, and ClickException for a lack of room."""
+    """Downloads the members' snapshots of the flush into the directory, as a backup, and returns them. Raises OSError, and
+    ClickException if the directory lacks room.
+    """
     name = datetime.now(UTC).strftime("%Y%m%d-%H%M%S.%f")[:-3]
     clients = members.keeping(flush)
     snapshots = []

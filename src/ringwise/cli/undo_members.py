@@ -44,7 +44,9 @@ class Members:
         }
 
     def lacking(self, flush: Flush, document: Document) -> list[str]:
-        """Returns the labels of the flushed buckets that may lack acknowledged writes, even if they seem empty."""
+        """Returns the labels of the flushed buckets for which the members that answer may lack acknowledged writes. That
+        includes buckets that seem empty.
+        """
         failed = {member.id for member in self.failures}
         return [
             each.label

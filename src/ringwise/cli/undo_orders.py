@@ -149,9 +149,9 @@ class _BucketUndo:
         return reports
 
     def _judge(self, reports: Mapping[Member, Progress], keepers: Collection[Member]) -> None:
-        """Checks the members' `reports`, and raises ClickException if the undo cannot go on. That is so if an order has
-        failed by itself or, without --partial, if slots are left and one of the `keepers`, the members with a snapshot, has
-        failed.
+        """Raises ClickException if the members' `reports` show that the undo cannot go on. `keepers` are the members with a
+        snapshot. The undo stops if an order has failed for another reason than a keeper's failure. Without --partial, it also
+        stops if a keeper has failed while slots are unfinished.
         """
         members = self._members
         if errors := {member: each.error for member, each in reports.items() if each.error and not each.failed_keeper}:

@@ -66,8 +66,9 @@ async def wait_for_own_host(settings: Settings, stop: asyncio.Event) -> str | No
 
 
 async def _search_own_host(settings: Settings, resolver: Resolver) -> str:
-    """Calls `own_host` until it finds this node's host, and returns the host. That needs a route to a seed. A member ignores
-    its seeds after MEMBER_WAIT_S, because they may be gone for good, and only a running node can recover the cluster (T8).
+    """Calls `own_host` until it finds this node's host, which may need a route to a seed, and returns the host. A node that
+    is a member already searches without its seeds after MEMBER_WAIT_S, because they may be gone for good, and only a running
+    node can recover the cluster (T8).
     """
     loop = asyncio.get_running_loop()
     is_told = False
@@ -86,8 +87,8 @@ async def _search_own_host(settings: Settings, resolver: Resolver) -> str:
 async def own_host(settings: Settings, resolver: Resolver) -> str | None:
     """Returns the host at which peers reach this node: that of `--advertise`, or else the first of `--host`.
 
-    If the node listens on a wildcard address, it is the address from which this machine reaches a seed, or else the address
-    of the machine's name. The result is then None while there are seeds, but no route to any of them.
+    A wildcard such as 0.0.0.0 is replaced by the local address that has a route to a seed, or else by the address of the
+    machine's name. With a wildcard, the result is None while there are seeds, but no route to any of them.
     """
     if settings.advertise is not None:
         return settings.advertise[0]

@@ -109,11 +109,11 @@ class Admission:
         self._node.conditions.clear("refill_lacks_room")
 
     async def _scout(self) -> list[Dialer]:
-        """If this member has moved to a new address, asks who runs at the other members' stored addresses. Returns the
-        dialers when each has an answer or has failed, and [] if there is nothing to ask.
+        """If this member has moved to a new address, dials the addresses in its stored topology to learn who runs there.
+        Returns the dialers when each has an answer or has failed, or [] if no check is needed.
 
-        Without this, the copies of a whole cluster would find each other through their seeds, and never hear of their
-        originals (T9).
+        Otherwise the copies of a whole cluster would find each other through their seeds, and never hear of their originals
+        (T9).
         """
         node = self._node
         members = self._node.topology.members
@@ -267,7 +267,9 @@ class Admission:
         return ", ".join(map(address_text, self._settings.seeds))
 
     def _update_address(self, document: Document) -> None:
-        """Proposes this node's address if the document has another. Raises ChangeRefused if it cannot accept the node."""
+        """Proposes a change of the topology if `document` has an outdated address for this node. Raises ChangeRefused if the
+        topology cannot accept the node at its new address.
+        """
         if join(document, self._node.member) is not None:
             self._propose_address()
 

@@ -38,7 +38,7 @@ _REMEDIES = {
 
 
 def start_error(error: Exception, directory: Path, name: str) -> StartError:
-    """Turns an error from opening the data directory into one with a remedy. `name` is that of `--name`, or empty."""
+    """Turns an error from opening the data directory into a StartError with a remedy. `name` is the value of `--name`, or ""."""
     for number, remedy in _REMEDIES.items():
         if os.strerror(number).lower() in str(error).lower():  # uvloop writes it in lower case.
             return StartError(f"{error}: {remedy.format(directory)}")
@@ -71,9 +71,9 @@ def check_engine_files(directory: Path) -> None:
 class DiskWatch:
     """Warns of a slow disk, and keeps a file of reserved space, which it deletes when the disk is full.
 
-    Even deleting data needs room: FLUSHALL saves the topology, and writes range tombstones. A failed commit log does not take
-    the freed space, because it waits for much more room. If only a purge of deleted rows has failed, just half of the file is
-    freed, because the log still runs, and may use up that half.
+    The freed space lets the node delete data, which takes room, too: FLUSHALL saves the topology, and writes range
+    tombstones. A commit log that has failed does not take this space, because it waits for much more room. If the log still
+    runs, and only a purge of deleted rows has failed, just half of the file is freed, because the log may use that half up.
     """
 
     def __init__(self, disk: OsDisk, worker: Worker, conditions: Conditions) -> None:

@@ -123,7 +123,7 @@ class ReserveWatch:
         return _Measurement(own, compaction, log_offset, erasures, time.thread_time() - began_s)
 
     def _measure_exactly(self) -> tuple[int, int]:
-        """Returns the free bytes, and those that running flushes and compactions have written. It may wait for the disk."""
+        """Returns the disk's free bytes, and the bytes that running flushes and compactions have written. The call may block."""
         engine = self._engine
         disk = self._disk
         free_before = disk.free_bytes()

@@ -111,8 +111,8 @@ class FlushedData:
         store.held.update(*(note.prefixes for note in self._held()))
 
     def resume(self, epoch: int) -> None:
-        """Drops, at a start, the notes of unsaved flushes that are newer than the stored topology, whose epoch is `epoch`.
-        The node will hear of these flushes again.
+        """At a start, drops the notes that are newer than `epoch`, the epoch of the stored topology, unless they have a
+        snapshot. The node will hear of their flushes again.
         """
         for note in self._held():
             if note.epoch > epoch:
@@ -130,7 +130,7 @@ class FlushedData:
 
     @property
     def takes_space(self) -> bool:
-        """Returns whether the node has flushed data that it would erase to make room, or is erasing."""
+        """Returns whether flushed data take up disk space that the node can still free, or is freeing now."""
         return bool(self._erasable_places() or self._removals or (self._saving and self._held()))
 
     @property
@@ -237,7 +237,7 @@ class FlushedData:
         await self._run(partial(sync_path, path.parent))
 
     def renew_pin(self, flush: int) -> None:
-        """Keeps a flush that is pinned for `--undo-minutes` from now on."""
+        """Extends the pin of a flush until `--undo-minutes` from now. Does nothing if the flush is not pinned."""
         if (epoch := self._epoch_of(flush)) in self._pinned:
             self._pinned[epoch] = _wall_ms() + self._keep_ms
 
@@ -251,7 +251,9 @@ class FlushedData:
         return self._lacks_room and self._epoch_of(flush) in self._pinned and not self.takes_space
 
     def open(self, flush: int, engine: Engine, contents: bytes) -> OpenSnapshot:
-        """Lets an undo read the verified engine of a flush's snapshot. Call `close_snapshot` first. Raises Refused."""
+        """Records the snapshot of a flush as the one that is open for an undo, and returns it. `engine` has the verified
+        snapshot. Call `close_snapshot` first. Raises Refused if the flush is no longer kept.
+        """
         epoch = self._epoch_of(flush)
         if epoch not in self._saved:
             raise Refused(NO_LONGER_KEPT)
@@ -311,10 +313,11 @@ class FlushedData:
             self._store.conditions.clear_note("undo_lacks_room")
 
     def _has_room_for_any_flush(self) -> bool:
-        """Estimates whether the snapshot of any bucket would fit, if all members on this file system made one.
+        """Estimates whether the disk could keep a future flush of any one bucket, with a snapshot for each member on this
+        file system.
 
-        A snapshot needs room to copy the flushed rows or to rewrite the others, whichever are fewer. It may also take the
-        reserve once more, because the files that it links stay after a running compaction has replaced them.
+        A snapshot needs room to copy the flushed rows or to rewrite the others, whichever are fewer. The disk's reserve
+        counts twice, because the files that a snapshot links stay after a running compaction has replaced them.
         """
         space = self._space
         fixed_bytes = max(space.reserve_bytes, self._btree_copy_bytes())
@@ -353,7 +356,7 @@ class FlushedData:
             self._remove(partial(sync_path, self._directory), frozenset(self._store.held))
 
     def _remove(self, work: Callable[[], None], released: Collection[bytes] = ()) -> None:
-        """Has the worker delete or sync files. Afterwards, the store may purge the incarnations that are `released`."""
+        """Runs `work`, which deletes or syncs files, in the worker. Then it lets the store purge the `released` incarnations."""
 
         def done(error: BaseException | None) -> None:
             self._removals -= 1
@@ -391,7 +394,7 @@ class FlushedData:
             self._saving = asyncio.create_task(self._save())
 
     async def _save(self) -> None:
-        """Moves the held notes into a new snapshot, and releases the rows. If that fails, it releases them without one."""
+        """Saves the held rows and their notes in a new snapshot. Then it lets the store purge the rows, even after a failure."""
         notes = self._held()
         prefixes = frozenset(self._store.held)
         place = self._directory / secrets.token_hex(6)
@@ -443,7 +446,7 @@ class FlushedData:
 
 
 def lacks_room(space: Space, more_bytes: int) -> bool:
-    """Returns whether the disk would be nearly low on space if it had to store `more_bytes`."""
+    """Returns whether storing `more_bytes` would leave so little free space that the node would erase flushes."""
     return space.free_bytes - more_bytes < _needed_free_bytes(space)
 
 

@@ -141,7 +141,9 @@ class _Connection(web.RequestHandler):
         return SHUT if client_end(self.transport.get_extra_info("socket").fileno()) != OPEN else OPEN
 
     def _check_pending(self, size: int) -> None:
-        """Counts received bytes, and closes the connection if a head is too long, or too much is pipelined behind a request."""
+        """Counts `size` received bytes against two limits, and closes the connection if one is exceeded: the size of a
+        request's headers, and the size of what is pipelined behind a running request.
+        """
         waits = not self._request_count or (self._waiter is not None and not self._waiter.done())
         request = self._current_request
         busy = not waits and request is not None and request.content.is_eof()
@@ -441,7 +443,7 @@ class HttpServer:
 
 
 class _Permit:
-    """The place of one HTTP request in admission control (B7)."""
+    """One HTTP request as admission control sees it, which lets the request run, wait or be dropped (B7)."""
 
     __slots__ = ("_admitted", "_match", "_server", "patience")
 
@@ -499,8 +501,10 @@ class _Memory:
         self.deadline: asyncio.Timeout | None = None  # of the body
 
     def reserve(self, size: int, *, may_refuse: bool = True) -> None:
-        """Charges `size` more bytes to this request. For room, it cuts off slow bodies, and then raises Refusal (503) if
-        `may_refuse`. The answer to a write must not be refused, because 503 says that nothing was applied.
+        """Charges `size` more bytes to this request. If the memory is full, it first times out other requests whose bodies
+        arrive slowly. If that is not enough, it raises Refusal (503), or without `may_refuse` exceeds the limit.
+
+        The answer to a write must not be refused, because 503 says that nothing was applied.
         """
         server = self._server
         while not self._has_room(size):
@@ -516,8 +520,8 @@ class _Memory:
     def _has_room(self, size: int) -> bool:
         """Returns whether this request may take `size` more bytes.
 
-        Beyond the shared limit, a small request still may, so that large requests cannot keep it out. So may a request that
-        is nearly alone, since a key with many siblings can have an answer of any size.
+        Two kinds of request may exceed the shared limit. A small one may, so that large ones cannot keep it out. Any request
+        may while the others use little memory, because a key with many siblings can have an answer of any size.
         """
         taken = self._server._memory_bytes
         limit = self._server.limits.memory_bytes_max

@@ -167,9 +167,10 @@ class NodeJobs:
         self._worker.submit(write, lambda error: done(None if error is None else Failure(str(error))))
 
     def verify(self, document: Document) -> Job:
-        """Starts the job that verifies this node's restored records, and returns it. During a restore, it returns the
-        previous verification instead, if that has not failed and nothing was written since. So several machines can share the
-        job.
+        """Starts the job that verifies this node's restored records, and returns the job.
+
+        During a restore, it returns the previous verification instead, if that has not failed and nothing was written since.
+        So the machines that share a restore need only one verification.
         """
         job = self.last
         is_current = job is not None and not job.error and self._verified == (job, self._store.log_offset)
@@ -221,7 +222,9 @@ class NodeJobs:
         self._tell_cut()
 
     def _tell_cut(self) -> None:
-        """Calls the callbacks of `await_cut`, which wait until this node's snapshot gets no more writes, or is sure to fail."""
+        """Calls the callbacks of `await_cut`, to tell them that the backup's snapshot gets no more writes, or is sure to
+        fail.
+        """
         while self._when_cut:
             self._enter_turn()
             self._when_cut.pop()()
@@ -233,8 +236,8 @@ class NodeJobs:
         return self._hold[1:]
 
     def _pause_timer(self, backup: str) -> asyncio.TimerHandle:
-        """Returns the timer that will resume the steps that `pause_steps` has paused for this backup. Raises Refused if they
-        have resumed already.
+        """Returns the timer that limits how long this backup may keep steps paused (`pause_steps`). Raises Refused if the
+        pause is over.
         """
         if self._pause is None or self._pause[0] != backup:
             raise Refused(f"this node has restarted, or the snapshots have not all begun in {PAUSE_S:.0f} s: try again")
@@ -343,16 +346,17 @@ class NodeJobs:
         return {file.name: path for file, path in zip(files, paths, strict=True)}
 
     async def _link_outgoing(self, backup: str, document: Document) -> tuple[Path, Document]:
-        """Takes a snapshot of hard links within the data directory, to be copied. Returns its path and its topology document."""
+        """Takes a backup's snapshot as hard links inside the data directory, from where it will be copied or downloaded.
+        Returns the snapshot's path and topology document.
+        """
         await self._remove_outgoing()
         await self._run(partial(self._outgoing.mkdir, mode=0o700))
         snapshot, _ = await self._run(partial(begin_snapshot, self._outgoing, backup, self._node.name, self._node.id))
         return snapshot, await self._take_snapshot(backup, document, snapshot, None)
 
     async def _take_snapshot(self, backup: str, document: Document, snapshot: Path, previous: Path | None) -> Document:
-        """Takes a backup's snapshot of the engines, and returns the topology document of that moment, which knows of all
-        flushed buckets. Raises Refused if `pause_steps` is not in force, or if the members or owners have changed since
-        `document`.
+        """Takes a backup's snapshot of the engines. Returns the topology document of that moment, which knows of each FLUSHDB
+        so far. Raises Refused if `pause_steps` is not in force, or if the members or owners have changed since `document`.
         """
         self._pause_timer(backup)
         self._store.when_cut.append(partial(asyncio.get_running_loop().call_soon, self._tell_cut))

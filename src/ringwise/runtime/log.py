@@ -76,7 +76,9 @@ def dropped_lines() -> int:
 
 
 class LimitedWarning:
-    """A warning that strangers can cause at will. It is logged once in `PAUSE_S`, with the total number of times."""
+    """A rate-limited warning, for events that strangers can cause at will. It is logged at most once in `PAUSE_S`, with the
+    number of events so far.
+    """
 
     PAUSE_S = 10.0
 

@@ -42,7 +42,9 @@ BUSY = "TRYAGAIN too many passwords are being checked; try again in some seconds
 
 
 def peer_key(line: str) -> bytes:
-    """Derives the key by which peers prove a line of the password file. It uses argon2, so that guesses stay dear."""
+    """Derives from a line of the password file the key with which a peer proves that it knows the line. It uses argon2, so
+    that guessing is slow.
+    """
     return hash_secret_raw(
         line.encode(), b"ringwise members", HASHER.time_cost, HASHER.memory_cost, HASHER.parallelism, 32, Type.ID
     )

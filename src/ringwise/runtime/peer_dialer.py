@@ -87,7 +87,9 @@ class Dialer:
         return link.peer if link is not None and link.ready() else b""
 
     def dial_now(self, detour: Address | None = None) -> None:
-        """Ends the pause before the next attempt. If there is no link, that attempt goes to `detour`, if given."""
+        """Makes the dialer try again at once. If there is no link, and a `detour` is given, the next attempt dials that
+        address instead of the usual one.
+        """
         if not self.peer():
             self._detour = detour
         self._wake.set()
@@ -116,10 +118,10 @@ class Dialer:
             await self._link.closed.wait()
 
     def _end_unreturned(self) -> None:
-        """Closes the link that is left over if the dialer's task is cancelled just after `_connect` has connected.
+        """Closes a link that was connected, but never returned by `_connect`, because the dialer's task was cancelled.
 
-        uvloop closes such a connection without telling the link, and a write to it raises. So call this before any other
-        turn.
+        uvloop closes such a connection without telling the link, and a write to the link would raise. So call this before the
+        next turn.
         """
         if self._newest_link is not None and self._newest_link is not self._link:
             self._newest_link.abort()

@@ -233,7 +233,9 @@ class PeerLink(asyncio.Protocol):
             self._send_proofs(self._exchange)
 
     def check_trust(self, hello: Hello | None) -> bool:
-        """Returns whether the peer has proved enough, and otherwise closes the link. `hello` is the peer's, if it has come."""
+        """Returns whether peer_trust.py accepts the peer, by the passwords that it has proved, and otherwise closes the link.
+        `hello` is the peer's Hello, or None before that has come.
+        """
         reason = self._peers.trust.refusal(self.proved, hello)
         if reason and self._transport is not None and not self.close_reason:
             self.close_reason = reason

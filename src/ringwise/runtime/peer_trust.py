@@ -86,7 +86,9 @@ class PeerTrust:
         (self._wanting.add if hello.wants_proof else self._wanting.discard)(hello.node)
 
     def update(self) -> None:
-        """Works out the unproved members, which hold the format back (T6), and tells the operator what remains to do."""
+        """Records in the topology which members are unproved, so that the format does not rise yet (T6). It also tells the
+        operator of these members, and of a peer port that is open for lack of a password.
+        """
         unproved = self._unproved()
         if unproved != self._topology.unproved:
             self._topology.unproved = unproved

@@ -139,8 +139,9 @@ class Peers:
         return self._scouts
 
     def callers(self) -> list[Dialer]:
-        """Returns the dialers to the members that have recently dialled this empty node (core/cluster/joining.py). It drops those
-        that have been silent for CALLER_S, and all of them once this node is a member.
+        """Returns the dialers with which this empty node dials back the members that have dialled it
+        (core/cluster/joining.py). First it drops the dialers of members that have been silent for CALLER_S, or all dialers if
+        this node has become a member.
         """
         for address, (dialer, heard_s) in list(self._callers.items()):
             if self.is_member or self.loop.time() - heard_s > CALLER_S:
@@ -256,7 +257,9 @@ class Peers:
         return all(dialer.peer() != hello.node for dialer in self._open_dialers())
 
     def is_settled(self, found: NodeId) -> bool:
-        """Returns whether this member need not dial a seed again, because the node `found` there is itself, or has a link."""
+        """Returns whether a seed need not be dialled again. That is so if this node is a member, and the node `found` at the
+        seed's address is this very node, or a member to which it has a link.
+        """
         dialer = self._dialers.get(found)
         is_linked = dialer is not None and bool(dialer.peer())
         return self.is_member and (found == self.node.id or (is_linked and not self.introduction.is_pending))
@@ -291,13 +294,15 @@ class Peers:
             self.check_tried()
 
     def note_stopped(self, peer: NodeId) -> None:
-        """Tells the node that the port of a member has refused a connection, so that its process has ended."""
+        """Tells the node that a member's process has ended, as a refused connection to its port has shown."""
         self.turn.enter()
         self.node.note_stopped(peer)
 
     async def _limit_dialing(self, hosts: list[str]) -> None:
-        """Ends the wait of `check_tried` after a time limit, even if some members have not answered. The limit allows for
-        DNS, a connection and a Hello, because a slow member may know that this directory is a copy (T9).
+        """Waits for a time limit, and then releases the operations that a starting node holds back until it has tried all
+        members.
+
+        The limit allows for DNS, a connection and a Hello, because a slow member may know that this directory is a copy (T9).
         """
         await self.resolver.wait_for_first(hosts, FIRST_LOOKUPS_S)
         await asyncio.sleep(DIAL_TIMEOUT_S + HELLO_TIMEOUT_S)
@@ -332,7 +337,9 @@ class Peers:
             self.distrust()
 
     def review(self, links: Iterable[PeerLink]) -> None:
-        """Closes those of the links whose peers have not proved enough. Call it when proofs, keys or the topology change."""
+        """Checks anew which passwords the peers of these links have proved, and closes the links of peers that are no longer
+        trusted. Call it when proofs, keys or the topology change.
+        """
         accepted = [(link, link.hello) for link in links if link.hello is not None]
         for link, hello in accepted:
             self.trust.note(hello, link.proved)
@@ -428,7 +435,7 @@ class Peers:
         self._abort_links()
 
     def _open_dialers(self) -> list[Dialer]:
-        """Returns the dialers that expect no particular node: those for the seeds and for the callers."""
+        """Returns the dialers that accept any node at their address: those for the seeds, and those that `callers` returns."""
         return [*self.seeds, *(dialer for dialer, _ in self._callers.values())]
 
     def _abort_links(self) -> None:

@@ -495,7 +495,9 @@ class Process:
             await asyncio.sleep(0.01)
 
     async def _flush_for_stop(self) -> bool:
-        """Flushes the memtable if the next start needs that. Returns False only if the flush has failed."""
+        """Flushes the memtable before a stop if needed, as when the log would take long to replay. Returns False if that
+        fails.
+        """
         if not self._store.needs_last_flush or self._node.replaced is not None:
             return True
         log.info("flushing", bytes=self._store.memtable_bytes)
@@ -527,7 +529,7 @@ class Process:
     # -- after each turn
 
     def _after_turn(self) -> None:
-        """Sends gossip, logs conditions, resumes clients, and follows a new topology."""
+        """Runs after each turn: sends gossip, logs conditions, resumes suspended clients, and applies any new topology."""
         if self._node.membership.copy_guard.verdict is not None:
             self._stop.set()
             self._node.liveness.datagrams.clear()

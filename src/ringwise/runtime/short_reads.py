@@ -7,10 +7,10 @@ from collections.abc import Callable
 
 
 class ShortReads(asyncio.BufferedProtocol):
-    """Stands between a transport and `protocol`. Each read fills at most the memory that `next_buffer` returns.
+    """Wraps `protocol`, so that each read of its transport fills at most the buffer that `next_buffer` returns.
 
-    Connections may share that memory, because it is copied at once. The loop reads again in the same round after a full read,
-    unless `protocol` pauses the transport.
+    Connections may share that buffer, because the data are copied out at once. If a read fills the buffer, the loop reads
+    again immediately, unless `protocol` pauses the transport.
     """
 
     __slots__ = ("_buffer", "_next_buffer", "_protocol")

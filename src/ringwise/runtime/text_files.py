@@ -78,8 +78,8 @@ def _whole_line(number: int, start: bytes, pieces: Iterator[str]) -> bytes:
 
 @contextmanager
 def unpacked(stream: IO[bytes]) -> Iterator[tuple[bytes, IO[bytes]]]:
-    """Gives the first bytes of a file or pipe, and a stream of its whole content. Both are unpacked if it is gzip. Raises NoText
-    for damaged gzip and for other kinds of compression, and OSError if reading fails.
+    """Gives the `with` block the first bytes of a file or pipe, and a stream of its whole content, both decompressed if the
+    input is gzip. Raises NoText for damaged gzip and for other kinds of compression, and OSError if reading fails.
     """
     try:
         head = stream.read(_HEAD_BYTES)

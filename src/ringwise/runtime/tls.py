@@ -237,13 +237,15 @@ class Certificates:
         return not authorities <= self._contexts.authorities
 
     def check_name(self, host: str) -> None:
-        """Logs a warning, now and at each renewal, if the certificate is not valid for `host`, which clients are told."""
+        """Logs a warning, now and at each renewal, if the certificate is not valid for `host`, the name that clients dial."""
         self._host = host
         if reason := self._contexts.refusal_as(host):
             log.warning("certificate_lacks_name", host=host, reason=reason, action="clients that check names refuse it")
 
     def _renew(self, contents: list[bytes]) -> None:
-        """Uses the changed files for new connections. Raises StartError if they are unusable, or lack a name that clients use."""
+        """Uses the changed certificate files for new connections. Raises StartError if they are unusable, or if the new
+        certificate is not valid for the host name that clients use.
+        """
         contexts = _Contexts(*self._files)
         if self._host is not None and contexts.refusal_as(self._host):
             # If the present one lacks the host, too, clients may come by another of its names.

@@ -60,17 +60,18 @@ def extra_share(unflushed_memtables: float, spare: float) -> float:
 
 
 def slice_ms(since_ms: float, share: float) -> float:
-    """Returns for how many milliseconds background work may run next: `share` times `since_ms`, within limits. `since_ms` is
-    the time that requests have had since the last such slice, so background work keeps its share even when turns are long.
+    """Returns the length of the next *slice*, a stretch of background work, in milliseconds: `share` times `since_ms`, within
+    limits. `since_ms` is the time since the last slice, so background work keeps its share of the time even when turns are
+    long.
     """
     return min(SLICE_MS_MAX, max(SLICE_MS_MIN, since_ms * share))
 
 
 def pause_s(overrun_ms: float, share: float) -> float:
-    """Returns the seconds to leave to requests between two slices of background work, which gets `share` of the time.
+    """Returns how many seconds background work pauses between two of its runs, so that it takes about `share` of the time.
 
-    The pause grows if the last slice took `overrun_ms` too long, as on a large record. Otherwise a large frame could not get
-    through its link until the whole flush is over.
+    The pause is longer if the last run exceeded its time by `overrun_ms`, as on a large record. Otherwise a large frame could
+    not get through its link until the whole flush is over.
     """
     return max(SLICE_MS_MIN / min(0.5, share), overrun_ms / max(1.0, share)) / 1000
 
@@ -132,7 +133,9 @@ class Turn:
         self._node.begin(wall_ms, now_ms, past_ms)
 
     def enter_clients(self) -> None:
-        """Opens a turn for requests of clients. Within a turn, it advances the clock, since writes need exact timestamps."""
+        """Opens a turn for requests of clients, as `enter` does. If a turn is open already, it advances the node's clock,
+        because writes need exact timestamps.
+        """
         was_open = self._open
         # The time is read before `enter` checks for a pause, so that no stamp lies beyond an unnoticed pause (R22).
         now_ms = elapsed_ms()
@@ -149,7 +152,9 @@ class Turn:
             self._measurements.append((replies, self.began_ms, durations, weight))
 
     def note_arrival(self, age_ms: Callable[[], float]) -> None:
-        """Tells the node, after a pause, how long ago a datagram has arrived. That shows whether its machine was frozen (R22)."""
+        """Tells the node when a datagram has arrived, if the process has recently stood still. The time shows whether the
+        whole machine was frozen, or only the process (R22).
+        """
         now = self._node.now
         if now.now_ms < now.closes_until_ms:
             now.note_arrival(elapsed_ms() - age_ms())
@@ -227,7 +232,7 @@ class Turn:
                     durations.add((ended_ms - began_ms) / 1000, weight)
 
     def _run_timers(self) -> None:
-        """Runs the due timers in a turn, whose end schedules the next call, and starts a slice of background work."""
+        """Runs the node's due timers in a turn, and starts background work. The end of that turn schedules the next call."""
         delay_ms = max(0.0, elapsed_ms() - self._timer_ms)
         self.lags.add(delay_ms / 1000)
         self._timer = None

@@ -137,14 +137,16 @@ class Autoscaler:
 
 
 def _node_of(member: str, state: Observation, nodes: list[str]) -> str:
-    """Returns the node that runs a member, or else the member's own name. A node runs the member if it has the member's name, or
-    if its name is the first label of the member's host, as a pod's is.
+    """Returns the name of the provider's node that runs a member. That is the member's own name, unless only the first label
+    of the member's host is among `nodes`, as for a pod with several members.
     """
     pod = state.machines.get(member, "").partition(".")[0]
     return pod if pod in nodes and member not in nodes else member
 
 
 def _has_left(drain: Drain, state: Observation) -> bool:
-    """Returns whether a topology of the same cluster, later than the note of the drain, has no member of the drained node."""
+    """Returns whether the drained node has left the cluster: none of its members is in `state`, which must be of the same
+    cluster as the drain, and of a later epoch.
+    """
     stays = any(name in drain.members or _node_of(name, state, [drain.node]) == drain.node for name in state.members)
     return state.cluster == drain.cluster and state.epoch > drain.epoch and not stays

@@ -28,8 +28,8 @@ class Layout:
         return [node for node in among if shares[node] == greatest]
 
     def load_with(self, change: int) -> float:
-        """Returns the factor by which `change` more nodes change the load of the fullest ones; -1 removes the last node. Each new
-        node is expected in the smallest rack, as a spread constraint of Kubernetes places it.
+        """Returns the factor by which the load of the fullest nodes would change with `change` more nodes; -1 removes the
+        last node. Each new node is assumed to join the smallest rack, where a spread constraint of Kubernetes would place it.
         """
         racks = list(self.racks[: len(self.racks) + change])
         sizes = Counter(self.racks)
@@ -41,7 +41,9 @@ class Layout:
 
     @property
     def needs_last_node(self) -> bool:
-        """Returns whether the last node is alone in its rack, and no other rack is free to take its copies."""
+        """Returns whether the last node must stay, because it is alone in its rack, and each other rack has a copy of every
+        slot already.
+        """
         return self.racks.count(self.racks[-1]) == 1 and 1 < len({*self.racks}) <= self.copies
 
 

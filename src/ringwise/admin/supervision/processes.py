@@ -73,7 +73,9 @@ def _text(host: str, port: int | None) -> str:
 
 
 def _how_ended(directory: Path, name: str) -> int:
-    """Returns how a former member left, such as GIVEN_UP, by the topology in its directory. It is LEFT if that is unknown."""
+    """Returns the code for how a former member has left, such as GIVEN_UP, as the topology in its directory records it.
+    Returns LEFT if that is unknown.
+    """
     try:
         document = saved_document((directory / TOPOLOGY_FILE).read_bytes())
     except (OSError, PaxosStateDamaged, TopologyDamaged, TopologyTooNew) as error:

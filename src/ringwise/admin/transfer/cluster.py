@@ -122,7 +122,7 @@ def has_default_rules(rules: Rules) -> bool:
 
 
 def rules_in(description: Mapping[Any, Any]) -> Rules:
-    """Returns the rules in a description by RW.BUCKET. It leaves out `n` if the bucket follows the N of bucket 0."""
+    """Returns a bucket's rules from its description by RW.BUCKET, without `n` if the bucket takes its N from bucket 0."""
     others = {"bucket", "number", "flushes"} | (set() if copies_decided_by(description["number"]) else {"n"})
     return {name: value for name, value in description.items() if name not in others}
 
@@ -183,8 +183,8 @@ class BucketClient(Client):
             yield entry
 
     def _first_dumps(self, keys: list[bytes]) -> list[tuple[bytes, Any]]:
-        """Returns (command, reply) for the first page of each key. The command is RW.DUMP, or RW.DUMPCOPY if the key lacks its
-        quorum and this client may read single copies.
+        """Reads the first page of each key's value, and returns pairs of the command used and its reply. The command is
+        RW.DUMP, or RW.DUMPCOPY if the key lacks its quorum and this client may read single copies.
         """
         replies = self._dump(b"RW.DUMP", keys, b"", waits_for_quorum=not self._takes_copies)
         dumps = [(b"RW.DUMP", reply) for reply in replies]
@@ -311,7 +311,9 @@ class BucketClient(Client):
         return list(filter(is_temporary, chain.from_iterable(self._scan(b"MATCH", b"*%b*" % TEMPORARY))))
 
     def _delete_leftovers(self, temporaries: Iterable[bytes]) -> None:
-        """Deletes other imports' temporary keys for the same keys as `temporaries`, since a quota may have no room for both."""
+        """Deletes the temporary keys that other imports have left for the keys that this import is about to write through
+        `temporaries`. The bucket's quota may have no room for both.
+        """
         if stems := set(map(stem_of, temporaries)):
             self._delete([key for key in self._leftovers if stem_of(key) in stems])
 
@@ -321,8 +323,8 @@ class BucketClient(Client):
                 self._room_due_s = time.monotonic() + RECOUNT_S
 
     def _level_of(self, words: Words) -> str | None:
-        """Returns the consistency level to send with a command, or None to send no level. A chosen level is raised to strong
-        on a temporary key, because the read that copies the key into place must see all its writes.
+        """Returns the consistency level to send with a command, or None to send none. For a temporary key, a weaker level is
+        raised to `strong`, because the read that copies the key into place must see all its writes.
         """
         if words[0] == b"RW.BUCKET":  # it takes no level
             return None
@@ -401,8 +403,8 @@ def _cause(error: object) -> str:
 
 
 def _was_written(old: Entry, new: Entry, present: Entry) -> bool:
-    """Returns whether the `present` key shows that its change from `old` to `new` was applied. The newest sibling of `new` alone
-    also counts, because some buckets keep only that.
+    """Returns whether a write that changes a key from `old` to `new` was applied, judging by the key's `present` entry. It is
+    enough if the key has only the newest sibling of `new`, because some buckets keep no siblings.
     """
     found = present.fingerprint()
     return found.matches(new.fingerprint()) or (found != old.fingerprint() and found.matches(new.of_newest()))

@@ -92,7 +92,7 @@ class Limits(NamedTuple):
     collection_bytes: int
 
     def checked(self, entry: Entry) -> Entry:
-        """Returns the entry if the cluster can take it, and otherwise one with only the key and a `refusal`."""
+        """Returns the entry if the cluster can store it, and otherwise an entry without a value, whose `refusal` says why."""
         if not entry.key:
             return Entry(entry.key, refusal="the key is empty; rename it")
         longest = max((sizes_of(version.value)[1] for version in entry.versions), default=0)

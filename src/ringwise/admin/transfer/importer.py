@@ -137,8 +137,9 @@ class Importer:
     def _decide(
         self, key: bytes, present: Fingerprint, wanted: Fingerprint, last: Fingerprint
     ) -> tuple[bool, Fingerprint]:
-        """Returns whether to write or delete a key, and the journal's next fingerprint of it. `present` is the key in the
-        cluster, `wanted` the key in the source, and `last` the key in the journal.
+        """Returns whether the key must be changed in the cluster, and the fingerprint that the journal should then have for
+        it. The arguments are the key's fingerprints in the cluster (`present`), the source (`wanted`) and the journal
+        (`last`).
         """
         if wanted == ABSENT:
             return self._release(key, present, last)
@@ -267,7 +268,9 @@ def _bounded[T](items: Iterable[T], bytes_of: Callable[[T], int]) -> Iterator[li
 
 
 def _holders(present: Fingerprint, claims: list[Claim]) -> list[Claim]:
-    """Returns the claims of those other sources whose imported value the `present` key still has."""
+    """Returns those of the other sources' `claims` on a key whose fingerprint matches the key's `present` value in the
+    cluster.
+    """
     return [claim for claim in claims if _is_ours(present, claim.fingerprint)]
 
 

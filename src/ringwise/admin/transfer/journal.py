@@ -76,8 +76,8 @@ class Journal:
         self._database.close()
 
     def recognize(self, ids: Iterable[str], members: Iterable[str]) -> None:
-        """Takes over the notes of earlier imports that read this source under another name, as before a failover. An import
-        read the same source if it saw one of the source's `ids`, or read one of the servers in `members` on its own.
+        """Takes over the notes of earlier imports that read this source under another name, as before a failover. Such an
+        import has seen one of the source's `ids`, or had one of the source's servers, `members`, as its whole source.
         """
         with self._database as database:
             known = dict(database.execute("SELECT alias, route FROM aliases"))
@@ -118,7 +118,7 @@ class Journal:
         ]
 
     def finish(self) -> None:
-        """Notes that this source is completely imported into the selected bucket, so its notes are the newest."""
+        """Records that the import into the selected bucket is complete, so its notes count as newer than other sources'."""
         with self._database as database:
             database.execute("REPLACE INTO runs VALUES (NULL, ?)", (self._bucket,))
 

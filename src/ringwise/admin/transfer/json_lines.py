@@ -148,7 +148,9 @@ def _fields_of(version: Version, page: list[Pair]) -> dict[str, object]:
 
 
 def _text_of(value: bytes) -> object:
-    """Converts a value for JSON. A long one at most doubles its size, so that its line stays below the limit of an import."""
+    """Returns the JSON form of a value: text, or base64. A long value with control characters becomes base64, because escapes
+    could make its line too long for an import.
+    """
     if len(value) > SHORT_BYTES and any(each in value for each in _CONTROL):
         return {"base64": value}
     return json_value(value)

@@ -89,7 +89,7 @@ class MemberTable(Mapping[bytes, bytes]):
 
 
 def sizes_of(value: bytes | Members) -> tuple[int, int]:
-    """Returns the bytes of all names and values together, and of the longest one. For a string, both are its length."""
+    """Returns a collection's total bytes, and the length of its longest name or value. For a string, both are its length."""
     if isinstance(value, MemberTable):
         return value.sizes()
     sizes = [len(value)] if isinstance(value, bytes) else list(map(len, chain(value, value.values())))

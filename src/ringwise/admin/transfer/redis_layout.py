@@ -45,8 +45,8 @@ class _ClusterNode(NamedTuple):
 
 
 def cluster_layout(seed: RedisServer, connect: Connect) -> Layout:
-    """Returns the layout of the Redis Cluster of `seed`. Each primary is asked for its own slots, because only the two ends of a
-    move know of it. Raises TransferError if the nodes cannot be asked or disagree.
+    """Returns the layout of the Redis Cluster of `seed`. Each primary is asked for its own slots, because only the giver and
+    the receiver of a slot know that it is moving. Raises TransferError if the nodes cannot be asked or disagree.
     """
     nodes = [node for node in _cluster_nodes(seed) if not node.flags & {"handshake", "noaddr"}]
     primaries = []

@@ -75,7 +75,9 @@ class RedisRouter:
         return [answers[at] for at in range(len(requests))]
 
     def pages(self, bucket: str) -> Iterator[list[bytes]]:
-        """Yields in pages all keys that exist throughout, each once. If slots keep moving, it sets `may_have_missed_keys`."""
+        """Yields a bucket's keys in pages, each once. That includes every key that exists during the whole scan, unless slots
+        keep moving, which sets `may_have_missed_keys`.
+        """
         with closing(sqlite3.connect("")) as seen:  # a temporary file
             seen.execute("CREATE TABLE keys (key PRIMARY KEY) WITHOUT ROWID")
             for keys in self._scans(bucket):
@@ -101,7 +103,9 @@ class RedisRouter:
         self.may_have_missed_keys = True
 
     def _collect(self, bucket: str, requests: list[tuple[bytes, list[Words]]], answers: dict[int, Answer]) -> None:
-        """Adds the missing `answers`, by the index of their requests. Raises Unavailable after too many redirections."""
+        """Sends the requests that have no answer yet, follows redirections, and stores each answer in `answers` under the
+        index of its request. Raises Unavailable after too many redirections.
+        """
         receivers: dict[int, RedisServer] = {}  # by request, the server that an ASK has named for its key
         for _ in range(REDIRECTS_MAX):
             batches: dict[RedisServer, dict[int, list[Words]]] = defaultdict(dict)

@@ -101,8 +101,9 @@ class RedisServer:
         return replies
 
     def continues(self, earlier: RedisServer) -> bool:
-        """Returns whether this server still has the data of the `earlier` connection to its address. That holds for the same
-        process, and for a replica that ran beside it and has taken over its address, as in a hosted service.
+        """Returns whether this server has the same data set as the server that an `earlier` connection to this address
+        reached. That holds for the same process, and for a running replica that has taken over the address, as in a hosted
+        service.
         """
         if self.greeting.get("run_id") == earlier.greeting.get("run_id"):
             return True

@@ -92,7 +92,9 @@ class RedisSource:
         return self.warnings()
 
     def warnings(self, problem: str = "") -> list[str]:
-        """Returns warnings about data that the import may miss. A `problem` of the replication is named even if it is over."""
+        """Returns warnings about data that the import may miss. `problem` is an earlier fault of the source's replication,
+        which gets a warning even if it is over.
+        """
         warnings = []
         infos = self._infos()
         if problem := problem or self.replication().problem:
@@ -149,7 +151,9 @@ class RedisSource:
         return {bucket for bucket, _ in lines}
 
     def stream_states(self, bucket: str, keys: list[bytes]) -> dict[bytes, bytes]:
-        """Returns the `streams.state_digest` of each stream, unless the stream or one of its groups has just gone."""
+        """Returns the `streams.state_digest` of each stream, by key. A stream is left out if it, or one of its consumer
+        groups, is deleted during the read.
+        """
         found = {key: Collector("stream") for key in keys}
         readers = {key: streams.read_state(key, found[key].stream) for key in keys}
         reads = {key: next(reader) for key, reader in readers.items()}

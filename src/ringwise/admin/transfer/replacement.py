@@ -129,7 +129,9 @@ def _with_sort_keys(version: Version, sort_key_at: Callable[[int], bytes]) -> It
 
 
 def _string_words(entry: Entry) -> list[bytes]:
-    """Returns the arguments of RW.LOAD that follow the word STRING: the sessions of RW.INCR, and four words for each sibling."""
+    """Returns the arguments of RW.LOAD that follow the word STRING: the entry's `sessions`, by which RW.INCR detects repeated
+    requests, and four arguments for each sibling.
+    """
     return [entry.sessions, *chain.from_iterable(map(_sibling_words, entry.versions))]
 
 

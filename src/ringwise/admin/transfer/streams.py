@@ -105,8 +105,8 @@ class StreamRows:
 
 
 def with_groups(page: list[Pair], members: Members) -> set[bytes]:
-    """Returns the rows in a page of a stream, and the rows of the consumer groups that they belong to. Each row is its name
-    and value joined.
+    """Returns the rows in a page of a stream, plus the row of each consumer group to which any of them belongs. `members` has
+    all rows of the stream. Each row is returned as its name followed by its value.
     """
     groups = rows.groups_of(name for name, _ in page)
     return {*(name + rest for name, rest in page), *(name + members[name] for name in groups)}
@@ -153,7 +153,7 @@ def _named(flat: Sequence[Any]) -> dict[bytes, Any]:
 
 
 def _behind(text: str) -> bytes | None:
-    """Returns the id that directly follows `text`, if any. Redis knows exclusive ranges only since 6.2."""
+    """Returns the next possible stream id after the id `text`, or None. Redis has exclusive ranges only since 6.2."""
     following = rows.shifted(_id_of(text), 1)
     return following and text_of(following)
 

@@ -38,7 +38,7 @@ class ChangesLost(TransferError):
 
 
 class Untracked(NamedTuple):
-    """What may have changed beside the keys that tracking has named."""
+    """Says whether the groups of streams, or libraries of functions, may have changed. CLIENT TRACKING reports neither."""
 
     streams: bool
     libraries: bool

@@ -203,7 +203,9 @@ class Follower:
                 self._record(feed, target, outcomes)
 
     def _never_copied(self, target: BucketClient, keys: list[bytes]) -> list[Outcome]:
-        """Returns the outcomes of keys that Redis has deleted before they could be imported."""
+        """Returns the outcomes of keys that Redis has deleted before they could be imported: equal if the cluster lacks the
+        key too, and otherwise that only the cluster has it.
+        """
         possible = [key for key in keys if not self._cluster.limits.checked(Entry(key)).refusal]
         present = {entry.key for entry in target.read(possible) if entry.versions}
         return [
@@ -216,8 +218,8 @@ class Follower:
         return set(self._source.missing(target.label, [key for key in keys if self._journal.get(key) == ABSENT]))
 
     def _record(self, feed: ChangeFeed, target: BucketClient, outcomes: Iterable[Outcome]) -> None:
-        """Notes the outcomes of a copy, and queues a key again if a client's write has overtaken its copy. It also moves the
-        changed keys from the feed, which has them in memory, into the queue.
+        """Stores the outcomes of copied keys in the key table, and queues a key again if it changed in the cluster during its
+        copy. It also moves the newly changed keys from the feed's memory into the queue.
         """
         for entry, verdict, reason in outcomes:
             if verdict in (Verdict.COPIED, Verdict.OVERTAKEN):

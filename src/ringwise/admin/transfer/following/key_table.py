@@ -44,8 +44,8 @@ class KeyTable:
         return [key for _, key in rows]
 
     def record(self, bucket: str, outcome: Outcome) -> None:
-        """Replaces the verdict on a key. A copied key counts as equal, and an overtaken one as different. A key that neither side
-        has is forgotten.
+        """Stores the outcome as the key's latest verdict. COPIED is stored as EQUAL, and OVERTAKEN (changed in the cluster
+        during the copy) as DIFFERENT. A key that neither Redis nor the cluster has is forgotten.
         """
         entry, verdict, reason = outcome
         if earlier := self.verdict(bucket, entry.key):
