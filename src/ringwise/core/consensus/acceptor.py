@@ -49,7 +49,10 @@ def _only_reads(question: PrepareStep | AcceptStep) -> bool:
 
 
 def _unlogged(vote: StepVote, only_reads: bool) -> StepVote:
-    """Returns the vote to send in place of `vote` when the commit log has failed: a refusal, unless the step only reads."""
+    """Returns the vote to send in place of `vote` when the commit log has failed.
+
+    That is a refusal. But if the step only reads, it is the same vote, marked as not logged.
+    """
     return structs.replace(vote, is_logged=False) if only_reads else StepVote(vote.id, refusals.NOT_WRITING)
 
 
@@ -149,8 +152,9 @@ class StepAcceptor(VoteTable):
             self.tell(StepVote(message.id), lambda told: self._peers.post(link, encode(told)))
 
     def _with_passed_sets(self, vote: StepVote, chunk: Chunk) -> StepVote:
-        """Adds to `vote` the plain SETs that the changes may hide. The leaseholder has to learn of these SETs before any owner
-        stores the changes (R11).
+        """Returns `vote` with the plain SETs that have arrived here, and that the changes in `chunk` have not seen.
+
+        The changes may hide these SETs, so the leaseholder has to learn of them before any owner stores the changes (R11).
         """
         rows = zip(chunk.slots, chunk.row_keys, chunk.bases, strict=True)
         passed = []
@@ -243,8 +247,10 @@ class StepAcceptor(VoteTable):
         return StepVote(message.id, 0, group.accepted, group.changes, self._differing(message), has_doubt, crossing)
 
     def refusal(self, leaseholder: NodeId, epoch: int, name: bytes, slot: int) -> int:
-        """Returns BEHIND if this node's topology is older than the leaseholder's `epoch`. Returns STALE if the slot has moved
-        since, the bucket was flushed or dropped, or the leaseholder is no longer a member. Otherwise returns 0.
+        """Returns the code with which this node has to refuse a leaseholder's prepare or accept, or 0 if it may vote.
+
+        BEHIND means that this node's topology is older than the leaseholder's `epoch`. STALE means that the slot has moved
+        since, the bucket was flushed or dropped, or the leaseholder is no longer a member.
         """
         topology = self._topology
         if epoch > topology.epoch:
@@ -272,10 +278,10 @@ class StepAcceptor(VoteTable):
         return [at for at, pair in enumerate(zip(own, message.checksums, strict=False)) if pair[0] != pair[1]]
 
     def _crossing(self, other: GroupVotes) -> bytes:
-        """Returns the ballot of an open step in the group's `other` lane that must end before a new step begins, or NO_BALLOT.
+        """Returns the ballot of an open step in the group's `other` lane that must end before a new step begins, or
+        NO_BALLOT.
 
-        An open step that only reads does no harm. It counts only if new steps no longer use that lane, because nobody else would
-        finish it.
+        An open step that only reads need not end first, unless its lane is no longer used: then nobody else would finish it.
         """
         matters = other.may_change or self.scope_at(other.slot, other.scope) != other.scope
         return other.near if matters and other.near > other.settled else NO_BALLOT

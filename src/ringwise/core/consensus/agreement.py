@@ -259,10 +259,11 @@ class Agreement:
         return all(replicas.is_majority((self._me, owner)) for owner in others)
 
     def _may_ask_new_owners(self) -> bool:
-        """Returns whether an accept that a move has interrupted may be repeated at the slot's present owners (T4).
+        """Returns whether an accept may be repeated at the slot's present owners, after a move of the slot has interrupted it
+        (T4).
 
         It may if this node is still an owner, or if no owner was added. A new owner learns only the ballots that the earlier
-        owners still remembered (recovery.py), so it cannot refuse a ballot that lies below a forgotten one.
+        owners still remembered (recovery.py), so it might accept a ballot that they would have refused.
         """
         topology = self._shared.topology
         writers = topology.sets[topology.owner_set[self._queue.slot]].writers
@@ -271,8 +272,8 @@ class Agreement:
     # -- settle
 
     def end(self, is_stored: bool) -> None:
-        """Ends the agreement. If its ballot has left nothing open, it settles the ballot, and tells the owners in this data
-        centre. `is_stored` says that a majority has stored the accepted changes.
+        """Ends the agreement, and settles its ballot here and at the owners in this data centre, unless changes may still be
+        pending. `is_stored` says that a majority has stored the accepted changes.
         """
         phase = self.phase
         self.phase = ENDED

@@ -126,8 +126,9 @@ class ChosenChanges:
     def _batch_for(
         self, changes: Sequence[KeyChange], stored_at: NodeId, again: Callable[[], None], is_chosen: bool
     ) -> WriteBatch | None:
-        """Returns the batch that takes the changes, or None if they are refused or have to wait. Queued reads of the same keys
-        are sent first (B1).
+        """Returns the write batch to which the changes can be added, or None if they are refused or have to wait.
+
+        Queued reads of the same keys are sent first (B1).
         """
         key = changes[0][0]
         if open_reads := self._reads.open_keys:
@@ -182,7 +183,7 @@ class Writer:
 
 
 class Change(Struct, LeasedKey, eq=False):
-    """The change of one key, made from a record that all compared owners had. It is also the sink of the change's write."""
+    """The change of one key from `record` to `after`, and the sink of its write. All owners that were asked had `record`."""
 
     _writer: Writer
     slot: int

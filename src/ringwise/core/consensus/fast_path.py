@@ -46,7 +46,9 @@ FRAME_STEPS_MAX = 250
 
 
 class _Proposal(Struct, Sink, eq=False):
-    """The change that the running steps of a queue have made. As a sink, it gets the failure if the write is not admitted."""
+    """The change that the running steps of a queue have made, while this node proposes it. It is also the sink that gets the
+    failure if this node refuses to write the change.
+    """
 
     queue: KeyQueue
     prepare: Prepare

@@ -158,7 +158,9 @@ class Inquiry:
                 self._run_step(each.key, each.step, each.asked, each.sink, each.index, self._bucket)
 
     def _give_up(self) -> None:
-        """Fails the steps, whose outcome stays unknown. A blocking pop may keep waiting instead, until `_deliver` runs (R14)."""
+        """Fails the steps with an unknown outcome. A blocking pop may wait for its reply instead, until `_deliver` runs
+        (R14).
+        """
         for each in self._steps:
             outcome = each.outcome
             if not (
@@ -167,11 +169,12 @@ class Inquiry:
                 each.refuse(self._failure)
 
     def _deliver(self, waiting: Waiting) -> None:
-        """Ends a step whose reply was postponed. The step gets the reply if this node's record shows its write, and else
-        fails.
+        """Answers a blocking pop that has kept waiting after `_give_up`: with its reply if this node's record shows that the
+        pop was written, and otherwise with the failure.
 
-        For a write proposed by Paxos, the dot is conclusive, because a later step has finished or dropped the write by now
-        (R12). Without Paxos, the record must be exactly the written one, because another update may have run beside it (R11).
+        After Paxos, the record only has to have seen the write's dot, because a later step has finished or dropped the write
+        by now (R12). Without Paxos, it must be exactly the written record, because another update may have run meanwhile
+        (R11).
         """
         if self._undecided is not None:
             record = self._store.find(self._slot, self._undecided.row_key)

@@ -15,11 +15,11 @@ _SYNCED, _UNSYNCED = b"s", b"-"
 
 
 class Placement(NamedTuple):
-    """Names the large copy (V11) of a COPY or RENAME in a transaction, which commits only if that copy is stored.
+    """Names the large copy (V11) that a COPY or RENAME in a transaction makes. The transaction commits only if that copy is
+    stored under its key.
 
-    The owners keep such a copy aside until it is stored under its key, and a restart loses it. So they cannot promise to
-    store it after the decision. Instead, it is stored once all other participants are prepared, and the transaction commits
-    if that has succeeded (the *last agent* of Samaras et al. 1993).
+    A restart loses a staged copy, so the owners cannot promise to store it after the decision. Instead, it is stored once all
+    other participants are prepared, and its success decides the transaction (the *last agent* of Samaras et al. 1993).
     """
 
     actor: bytes  # of the copy

@@ -38,7 +38,7 @@ _is_asked_linearizable = attrgetter("asked.linearizable")
 
 
 class Waiting(Struct, eq=False):
-    """A step, from its arrival to its outcome."""
+    """A step in a `KeyQueue`, with its level, its sink and, once it has run, its outcome."""
 
     key: bytes
     step: Step
@@ -170,21 +170,22 @@ class KeyQueue(Struct, eq=False):
             each.outcome = b""
 
     def widen(self) -> None:
-        """Notes that the steps need more keys of the group than the one key after which the lease is named."""
+        """Notes that the steps use several keys of their group, and not just a single key."""
         self.is_wide = True
 
     def require(self, needs: int) -> None:
         self.needs = max(self.needs, needs)
 
     def require_again(self, needs: int) -> None:
-        """Notes that the running steps, even if they only read, need at least `needs`, a GRANT or a PROMISE, when they are
-        tried again. If no step is running, the queue needs NOTHING again.
+        """Notes what the running steps must get from the owners on their next try, even if they only read: a GRANT of the
+        lease, or a Paxos PROMISE. The greater need stays. If no step is running, the need is reset to NOTHING.
         """
         self.needs = max(self.needs, needs) if self.running else NOTHING
 
     def note_fallback(self) -> None:
-        """Tells the sinks of the running steps that a fallback node has counted towards the quorum. If a script is among the
-        steps, this also calls for a `Proposer`, because nothing else can tell a script about the fallback node.
+        """Tells the sinks of the running steps that a fallback node has counted towards the quorum.
+
+        If a script is among the steps, they will run in a `Proposer`, because only that can pass this fact to a script.
         """
         self.is_wide |= self.may_widen()
         for each in self.running:
@@ -211,7 +212,7 @@ class KeyQueue(Struct, eq=False):
         return lease.is_exact and len(lease.owners) != 1 and True in map(_decides, self.running)
 
     def makes_linearizable(self) -> bool:
-        """Returns whether a running step was asked for at `linearizable`, and so makes the keys that it changes linearizable."""
+        """Returns whether any running step makes the keys that it changes linearizable, because it has asked for that level."""
         return True in map(_is_asked_linearizable, self.running)
 
     def may_widen(self) -> bool:

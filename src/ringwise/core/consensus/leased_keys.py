@@ -63,7 +63,10 @@ class _HintQuestion(Request):
 
 
 class LeasedKeys:
-    """Reads the keys whose lease this node holds, and makes their working copies. It also holds the protocols that steps use."""
+    """Reads the keys whose lease this node holds, and makes their working copies.
+
+    It also gives steps access to other parts of the node, such as the acceptor and the write coordinator.
+    """
 
     delay_sets: Callable[[int, bytes], Callable[[], None]]  # It is in core/transactions/locking.py.
 
@@ -197,7 +200,9 @@ class LeasedKeys:
         return self.acceptor.is_calm(lease.row_key, prepare.ballot, prepare.settled)
 
     def share_used(self, lease: Lease) -> float:
-        """Returns the lease's age as a fraction of the request timeout. A long step in its slot (B6) resets that age to 0."""
+        """Returns the lease's age as a fraction of the request timeout. The age counts from the last long step in the lease's
+        slot (B6), if that is later.
+        """
         return (self._now.now_ms - self._long_steps.since_ms(lease.slot, lease.began_ms)) / self._peers.timeout_ms
 
     def working_copy_of(self, key: LeasedKey, record: bytes, is_merged: bool, lease: Lease) -> WorkingCopy:
@@ -222,9 +227,10 @@ class LeasedKeys:
         return WorkingCopy(record, wall_ms, wall_ms, self._dots, self._clock, key.bucket, evicted_stamp, stamp)
 
     def hide_evicted(self, working_copy: WorkingCopy, slot: int, row_key: bytes) -> None:
-        """Marks a working copy, so that a tombstone is written along with the steps' changes, with an older stamp than
-        theirs. A majority lacks the key, perhaps through eviction, and the tombstone deletes an old value that another owner
-        may still have (S7).
+        """Arranges for a tombstone to be written along with the working copy's changes, with an older stamp than theirs.
+
+        This is for a key that a majority may have evicted. The tombstone deletes any old value that another owner still has
+        (S7).
         """
         upto = max(self._eviction.may_lack_upto(slot, row_key), working_copy.stamp)
         working_copy.evicted_stamp = max(1, min(upto, self._shared.eviction_marks.upto(row_key)))
@@ -261,9 +267,10 @@ class LeasedKeys:
         return stamp
 
     def with_tombstone(self, working_copy: WorkingCopy) -> bytes:
-        """Returns the record to write for a working copy. If the key may have been evicted, and the record has neither a
-        plain value nor a tombstone, a tombstone is added. It keeps another owner's old members and increments out of the new
-        key (S7).
+        """Returns the record to write for a working copy, with a tombstone added if the key may have been evicted (S7).
+
+        The tombstone deletes old members and increments that another owner may still have. A record that has a plain value or
+        a tombstone needs none.
         """
         record = working_copy.whole()
         if working_copy.evicted_stamp is None or (record and versions.newest(record) is not None):
@@ -290,7 +297,9 @@ class LeasedKeys:
         return EVICTED in (own, *lease.told)
 
     def without_remnant(self, record: bytes) -> bytes:
-        """Returns the record with its value deleted, for when other owners may have evicted a later write of the key (S7)."""
+        """Returns the record with a tombstone in place of its value. The caller has found that this value may be outdated,
+        because other owners may have evicted a later write of the key (S7).
+        """
         self._dots.retire(record)  # V2: a plain SET may come before this tombstone is stored
         return self._dots.write(record, DELETE_KEY, versions.max_stamp(record) + 1)
 

@@ -12,10 +12,11 @@ from ringwise.core.turn_clock import TurnClock
 
 
 def certain_ms(now: TurnClock, state: bytes) -> int:
-    """Returns a wall time that the clocks of all nodes have reached, by which to judge the expiry of the record `state`.
+    """Returns a wall time that the clocks of all nodes have reached, by which to judge whether the record `state` has
+    expired.
 
-    A clock may have been slow, and been corrected since. Unlike `now.slowest_ms`, the result allows for that former lag only if
-    the expiry was set before the correction, or if the record is a hash with expiring fields.
+    If a slow clock has been corrected since the expiry was set, the result is earlier by that clock's former lag. For a hash
+    with expiring fields, that lag counts even if the correction came first.
     """
     if state and state[FORM_AT] == ROWS and (expiring := expiries.expiring_hash(state)) is not None:
         return max(now.slowest_ms, agreed_time(expiring.others))

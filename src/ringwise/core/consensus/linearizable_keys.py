@@ -45,13 +45,9 @@ class Reads(Protocol):
 
 
 class LinearizableKeys:
-    """Serves plain reads and writes of linearizable keys.
+    """Serves plain reads and writes of linearizable keys. Each write runs as a step, whose change the owners accept by Paxos.
 
-    Each write runs as an *agreed step*: an update under the key's lease, whose change the owners accept by Paxos. A `sink` is
-    the object that gets the result of an operation.
-
-    The coordinators of reads, writes and steps need this object, and it needs them. So the node sets `get` and `run`
-    afterwards.
+    The node sets `get` and `run` after construction, because their coordinators need this object first.
     """
 
     get: Reads
@@ -135,7 +131,7 @@ class LinearizableKeys:
         return self._topology.spans_datacenters and bucket.level is not LINEARIZABLE and not is_linearizable(record)
 
     def settle(self, row_key: bytes, sink: Sink = NULL_SINK) -> None:
-        """Starts an agreed step after which all owners have the same record, with the linearizable flag (V10)."""
+        """Starts a step by Paxos that gives all owners the same record of the key, with the linearizable flag (V10)."""
         if (bucket := self._buckets.get(int.from_bytes(row_key[:BUCKET_NUMBER_BYTES], "big"))) is not None:
             self.run(key_of(row_key), Step(MARK), LINEARIZABLE, sink, 0, bucket)
 

@@ -19,7 +19,7 @@ from ringwise.core.transfer.staged_copies import StagedCopies
 
 
 class Unmerged(NamedTuple):
-    """Pending changes that are not in the working copies, by row key."""
+    """The keys whose pending changes need further work after `merge_pending`, with one field for each reason."""
 
     late: dict[bytes, bytes]  # their keys have become linearizable since (V10)
     lacking: dict[bytes, bytes]  # the stubs of copies that this node has not staged (V11)

@@ -22,7 +22,7 @@ NOTED_MAX = 10_000  # keys of a watch, whose step has to hold their groups
 
 @dataclass(eq=False, slots=True)
 class PatternWatch:
-    """The keys that match one pattern of a transaction's KEYS or SCAN, among those that other steps have used at this owner."""
+    """Collects the keys that other steps use at this owner, and that match the pattern of a transaction's KEYS or SCAN."""
 
     prefix: bytes  # of the row keys of its bucket
     matches: Matches

@@ -64,7 +64,9 @@ EarlierRun: TypeAlias = tuple[bytes, bytes, WorkingCopy]
 
 
 class Proposers:
-    """Starts the proposers of a node. A proposer calls `run` to queue a step of its own, or a step that it has postponed."""
+    """Starts the proposers of a node. `run` queues a step: a proposer needs that to look up the decision of a transaction,
+    and to resume a step that it has postponed.
+    """
 
     def __init__(self, shared: SharedState, keys: LeasedKeys, run: Run, resolve: Resolve) -> None:
         self.shared = shared
@@ -196,8 +198,10 @@ class Proposer:
             raise LeaseLost
 
     def _may_be_torn(self, survey: Survey) -> bool:
-        """Returns whether the run may have seen a plain SET of one key, and missed an earlier SET of another. That is ruled out
-        once the owners have compared all records of the run in one prepare.
+        """Returns whether the steps may have read an inconsistent mix: a plain SET of one key, but not an earlier SET of
+        another.
+
+        That is ruled out once the owners have compared, in one prepare, all records that the steps have used.
         """
         if self._agreement is None or len(survey.used) < 2 or self._queue.bucket.grouped or self.reads.pending:
             return False
@@ -247,11 +251,10 @@ class Proposer:
         return not (agreement.may_change if survey.writes else reads.is_confirmed)
 
     def _begin_round(self, is_counted: bool) -> bool:
-        """Returns whether another round of reads or prepares may be sent. Raises Busy if the keys keep changing although
-        plain SETs are held back.
+        """Returns whether another round of reads or prepares may be sent.
 
-        When time is running out, it fails the steps that use unread keys, or all steps if none does, and returns False. Any
-        remaining steps then run again.
+        If time is running out, it returns False, and fails the steps that use unread keys, or all steps if none does. The
+        remaining steps run again. Raises Busy if the keys keep changing although plain SETs are held back.
         """
         queue = self._queue
         self._rounds = self._rounds + is_counted
@@ -359,11 +362,10 @@ class Proposer:
     # -- accept
 
     def _may_go_on(self, survey: Survey) -> bool:
-        """Returns whether the steps' changes may be proposed now. Raises Busy if pending changes need a large copy that this
-        node lacks, and that another owner may have.
+        """Returns whether the steps' changes may be proposed now.
 
-        Before it returns False, it waits for a large copy (V11) or for a backup (S8). The caller then has to check the keys
-        again.
+        If not, it first waits for the large copy (V11) or the backup (S8) that is in the way, and the caller has to check the
+        keys again. Raises Busy if pending changes need a large copy that this node lacks, and another owner may have.
         """
         reads = self.reads
         queue = self._queue
@@ -389,7 +391,9 @@ class Proposer:
         return False
 
     def _write_set(self, survey: Survey) -> WriteSet | None:
-        """Collects and returns the steps' changes, or returns None after a wait, so that the keys are checked again."""
+        """Collects the steps' changes, and returns them. Returns None if the caller has to check the keys again, because this
+        has had to wait, and they may have changed meanwhile.
+        """
         reads = self.reads
         is_agreed = self._agreement is not None
         writes = WriteSet(reads, self._keys, self._shared, self._queue)

@@ -420,8 +420,10 @@ class ReadSet(WorkingCopies):
         return all(self._still_counts(used_key, find(used_key.slot, used_key.row_key)) for used_key in changed)
 
     def note_expiries(self) -> None:
-        """Has the steps run again if their changes would bring back a key or a field that has expired since the run began. A
-        GET does not wait for the steps, so it may already have reported that key or field as gone.
+        """Marks the last run as outdated if its changes would bring back a key or a field that has expired since the run
+        began.
+
+        A GET does not wait for the steps, so it may already have reported that key or field as gone.
         """
         if not (self.bucket.grouped or self.pending or self.wall_ms == self._shared.now.wall_ms):
             self._shared.long_steps.run(self._queue.slot, self._note_expiries, self.wall_ms, self._shared.now.wall_ms)
@@ -433,10 +435,11 @@ class ReadSet(WorkingCopies):
                 self.is_outdated |= revives(before, working_copy.record, then_ms, now_ms)
 
     def _still_counts(self, used_key: UsedKey, record: bytes | None) -> bool:
-        """Returns whether the last run is still valid for a key whose record here is now `record`.
+        """Returns whether the last run is still valid for a key whose record here is now `record`, as it is if that is
+        unchanged.
 
-        A run on very many keys would never find them all unchanged. So it stays valid if it has only read this key, and the SET
-        that has changed the key counts as later than the steps (R11).
+        A run on very many keys would never find them all unchanged. So such a run also stays valid if it has only read the
+        key. The SET that has changed the key then counts as later than the steps (R11).
         """
         working_copy = self.working_copies[used_key.key]
         is_only_read = working_copy.record is used_key.record and working_copy.evicted_stamp is None
@@ -445,8 +448,8 @@ class ReadSet(WorkingCopies):
         return is_same_record(record, used_key.local)
 
     def _is_to_share(self, used_key: UsedKey) -> bool:
-        """Returns whether the key is a changed large string whose old record has not been sent to W owners yet. Once it has, the
-        change can travel as a small patch (V3).
+        """Returns whether the steps have changed a large string under this key, and `share` has yet to send its old record to
+        W owners. Once they have that record, the change can travel as a small patch (V3).
         """
         if used_key.shared is not None or type(used_key.record) is not LargeString:
             return False

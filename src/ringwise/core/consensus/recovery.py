@@ -131,7 +131,9 @@ class Settling:
         return count >= CHECKED_MAX or vote is not None
 
     def _shrink_some(self) -> bool:
-        """Logs some old votes again, to drop their settled changes from the log. Returns whether more may be left."""
+        """Rewrites some old votes in the log without their changes, which are settled. Returns whether more votes may be
+        left.
+        """
         acceptor = self._acceptor
         old_ms = self._now.now_ms - self._config.request_timeout_ms * SHRINK_SHARE
         old = takewhile(lambda item: item[1] <= old_ms, acceptor.logged_ms.items())
@@ -202,7 +204,9 @@ class Settling:
         return True
 
     def _tell(self, owner: NodeId, notices: list[_Notice], job: Job) -> None:
-        """Sends an owner its notices. A group may be forgotten when the last of its owners has acknowledged."""
+        """Tells an owner that the steps in `notices` are settled. A group may be forgotten once all its owners have
+        acknowledged.
+        """
         if not self._send(job, owner, [each.step for each in notices], hands_over=False):
             return
         for group, step, epoch, untold in notices:
@@ -272,7 +276,9 @@ class Settling:
                 return
 
     def _next_to_hand_over(self, ballots: dict[bytes, bytes]) -> list[SettledStep]:
-        """Returns the steps of the next lanes in `ballots` whose ballot is settled, and removes the lanes that are forgotten."""
+        """Returns the next portion of settled steps to send to a new owner. `ballots` maps each lane that is still to be sent
+        to the ballot that must be settled first. Lanes that this node has forgotten are removed from `ballots`.
+        """
         steps = []
         for lane, ballot in list(islice(ballots.items(), CHECKED_MAX)):
             group = self._acceptor.groups.get(lane)

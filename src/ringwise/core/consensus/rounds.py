@@ -51,7 +51,7 @@ def _no_patience() -> float:
 
 
 class Rounds:
-    """The services that all Paxos rounds of a node use. It notices moved slots, and tells the owners of settled steps."""
+    """What all Paxos rounds of a node share. It checks whether slots have moved, and tells the owners when a step is settled."""
 
     def __init__(self, shared: SharedState, polls: Polls, acceptor: StepAcceptor, leases: Leases) -> None:
         self._topology = shared.topology

@@ -26,7 +26,7 @@ def to_store(before: bytes, local: bytes, after: bytes) -> bytes:
 
 
 def is_same_record(record: bytes | None, other: bytes) -> bool:
-    """Returns whether `record` is the same as `other`. A `record` of None is not in memory, and counts as the same."""
+    """Returns whether `record` is the same as `other`. None stands for a record that is not in memory, and gives True."""
     return record is None or record is other or (type(record) is bytes and record == other)
 
 

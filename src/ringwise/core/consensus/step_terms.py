@@ -25,8 +25,9 @@ class StepTerms:
         self._linearizable = linearizable
 
     def shown(self, step: Step, sink: Sink) -> Sink:
-        """Returns a sink that converts a linearizable record into what a client may see, and passes that to `sink`. Returns
-        `sink` itself if the step produces replies and not records.
+        """Wraps `sink` so that a linearizable key stays visible to it until the owners agree that the key has expired.
+
+        Returns `sink` itself if the step produces replies and not records.
         """
         return sink if step.name == COMMANDS or isinstance(sink, Shown) else Shown(sink, self._now)
 

@@ -208,7 +208,10 @@ class VoteTable:
         return group.settled if (group := self.groups.get(lane_of(name, scope))) else NO_BALLOT
 
     def scope_at(self, slot: int, scope: int) -> int:
-        """Returns whose majority agrees on a slot's steps: `scope`, or EVERYWHERE if all owners are in this data centre."""
+        """Returns the scope, such as LOCAL, whose owners vote on a slot's steps.
+
+        That is `scope` itself, except that LOCAL becomes EVERYWHERE if all owners of the slot are in this data centre.
+        """
         is_whole = scope == LOCAL and not self._topology.in_scope(self._topology.owner_set[slot], LOCAL).distant
         return EVERYWHERE if is_whole else scope
 
@@ -479,7 +482,9 @@ class VoteTable:
     # -- the end of a step
 
     def settle(self, name: bytes, slot: int, scope: int, ballot: bytes) -> GroupVotes:
-        """Notes that a majority has stored the changes of this ballot, drops the pending ones up to it, and returns the votes."""
+        """Notes that a majority has stored the changes of this ballot, and drops the pending changes of this and earlier
+        ballots. Returns the votes of the group's lane.
+        """
         group = self._group(name, slot, scope)
         self._settle(group, ballot)
         return group

@@ -30,7 +30,9 @@ ROOM = 1024  # stamps above t, for the further writes of the steps that share a 
 
 
 def is_strict(level: Level) -> bool:
-    """Returns whether the client has asked for a level at which reads never go back, in any data centre."""
+    """Returns whether the client has asked for a level, such as `strong`, at which a read never returns an older value than
+    an earlier read in any data centre.
+    """
     return level.repair and not level.is_raised and level.read_scope != LOCAL
 
 
@@ -57,8 +59,9 @@ class _Question:
 
 
 class WriteBarriers:
-    """Sends the write barriers of this node, and answers those of other nodes. After such an answer, `floors` has for each
-    slot the stamp that forwarded writes have to exceed.
+    """Sends the write barriers of this node, and answers those of other nodes.
+
+    An answer records the barrier's stamp for its slots in `floors`. Later forwarded writes in these slots must exceed it.
     """
 
     def __init__(self, shared: SharedState, floors: dict[int, int]) -> None:

@@ -83,7 +83,9 @@ class WriteSet:
         return is_admitted
 
     def undecided(self) -> Undecided | None:
-        """Returns the first proposed change, for which an `Inquiry` can look, or None if nothing was proposed."""
+        """Returns the first proposed change, or None if there is none. If the outcome is unknown, an `Inquiry` looks for that
+        change.
+        """
         if not self.proposed:
             return None
         key, after = self._changed[0]

@@ -116,7 +116,7 @@ class Lease:
     # -- for the granter on this node
 
     def granted(self, slot: int, row_key: bytes) -> None:
-        """Takes this node's own grant, for which the lease has had to queue, and asks the next owner."""
+        """Notes that this node has granted the lease to itself after a wait in the queue, and asks the next owner."""
         self.was_queued = True
         self._leases.go_on(self)
 
@@ -143,11 +143,13 @@ class Lease:
 
     @property
     def has_no_grants(self) -> bool:
-        """Whether owners were chosen but not asked, because the steps are expected to change nothing."""
+        """Whether the steps run without grants: owners were chosen, but not asked, because the steps should only read."""
         return bool(self.owners) and not self.asked
 
     def reuse(self, now_ms: float) -> None:
-        """Prepares a kept lease for further steps. The checksums of its grants are too old to replace a read."""
+        """Resets a lease that was kept after an attempt, so that further steps can use it. The checksums of its grants are
+        discarded, because they are too old to replace a read.
+        """
         self.began_ms = now_ms
         self.told = (None,)
         self.barrier_stamp = 0
@@ -172,7 +174,9 @@ class Lease:
         self.barrier_stamp = stamp
 
     def take_ballot(self) -> bytes:
-        """Hands the caller the ballot that was promised with the grant, or b"". A release then no longer withdraws it."""
+        """Returns the ballot that was promised with the grant, or b"", and forgets it, so that a release does not withdraw
+        it.
+        """
         prepare = self.prepare
         self.prepare = None
         return b"" if prepare is None else prepare.ballot
@@ -242,7 +246,9 @@ class _Request(Request):
 
 
 def _fewest(me: NodeId, others: list[NodeId], are_enough: Callable[[Collection[NodeId]], bool]) -> list[NodeId]:
-    """Returns `me` and the fewest of `others` that satisfy `are_enough`, preferring earlier ones, or [] if even all do not."""
+    """Returns a smallest list of nodes that satisfies `are_enough`: `me`, and some of `others`, with the earlier ones
+    preferred. Returns [] if even all nodes are not enough.
+    """
     chosen = [me]
     for owner in others:
         if not are_enough(chosen):
@@ -558,8 +564,10 @@ class Leases:
         self._begin_again([each for each in leases if change.ended or changed[each.slot] > each.epoch])
 
     def _check_owner(self, request: _Request) -> float:
-        """Has the pending leases in `request` begin again if the owner has been silent for too long, and returns when to check
-        next. The silence that a lease tolerates doubles each time.
+        """Checks whether the owner has left `request` unanswered for too long, and if so restarts the leases that wait for
+        it.
+
+        A lease waits twice as long after each such restart. Returns when to check next.
         """
         now_ms = self._now.now_ms
         hedge_ms = self._peers.hedge_ms([request.peer])
@@ -576,11 +584,11 @@ class Leases:
         return now_ms + min(self._peers.timeout_ms, hedge_ms * (1 << min(each.tries for each in leases)) - silent_ms)
 
     def _renew_old(self) -> float:
-        """Renews each lease that has been queued for half a request timeout, before its grants expire. One that has lost a grant,
-        or whose owner is silent, begins again instead. Returns when to run next.
+        """Renews each lease that has been pending for half a request timeout, before its grants expire. Returns when to run
+        next.
 
-        An overloaded node lengthens its own timeouts (B3). Here that applies only to a lease that no other node has granted yet,
-        because other nodes do not wait longer.
+        A lease that has lost a grant, or whose owner is silent, is requested anew instead. An overloaded node waits longer
+        (B3), but only while no other node has granted the lease, because such a grant expires at the usual time.
         """
         now_ms = self._now.now_ms
         half_ms = self._config.request_timeout_ms / 2

@@ -196,7 +196,9 @@ class Granter:
         )
 
     def _want(self, slot: int) -> None:
-        """Calls what `when_wanted` has registered for this slot, if anything."""
+        """Announces that somebody wants a lease in this slot, by calling the callback that `when_wanted` has registered, if
+        any.
+        """
         if slot in self._kept:
             self._kept.pop(slot)()
 
@@ -225,8 +227,9 @@ class Granter:
         return UNKNOWN if row_key in self._doubted else record[CHECKSUM]
 
     def acquire(self, asker: Asker, slot: int, row_key: bytes) -> bool:
-        """Grants a free lease to the asker, or queues the asker, and returns whether it was granted. If the asker's own node
-        holds the lease, the later of the two requests gets it.
+        """Grants a free lease to the asker, or queues the asker, and returns whether the lease was granted.
+
+        If another request of the asker's own node holds the lease, the newer request gets it, and the older one is dropped.
         """
         # hot path
         if row_key in self._leaseholders:
@@ -474,8 +477,9 @@ class Granter:
         self._end_early([item for item in self._leaseholders.items() if item[1][0].peer == peer])
 
     def _expire(self) -> float:
-        """Ends the leases that were not renewed within the request timeout. It also forgets plain SETs, and notes of writes
-        that may still arrive, of that age. Returns when to run next.
+        """Ends the leases that were not renewed within the request timeout, and returns when to run next.
+
+        After the same time, it forgets a remembered plain SET, and stops expecting the late write of an earlier leaseholder.
         """
         late_ms = self._now.now_ms - self._peers.timeout_ms
         if self._leaseholders:

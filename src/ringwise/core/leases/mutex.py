@@ -56,7 +56,7 @@ class Mutexes:
             queue.begin()
 
     def is_queued(self, key: bytes, bucket: Bucket) -> bool:
-        """Returns whether the command that has last asked for the key's mutex waits behind another command."""
+        """Returns whether the newest request for the key's mutex has to wait for another command, on this node or another."""
         queue = self.queues.get(bucket.row_key(b"", key))
         return queue is not None and (len(queue.waiting) > 1 or self.leases.is_queued(queue.lease))
 

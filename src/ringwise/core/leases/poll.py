@@ -39,7 +39,9 @@ class Polls:
         self._turn.on(turn_end.STEP_QUESTIONS, self._send)
 
     def ask(self, owner: NodeId, poll: Poll) -> bool:
-        """Sends a poll's question, and returns False if that is impossible. A small one waits for the others of its turn."""
+        """Sends a poll's question to an owner, and returns False if that is impossible. A small question may be sent at the
+        end of the turn, in one frame with others.
+        """
         # hot path
         if poll.shared is None or len(poll.frame) > SHARED_BYTES_MAX:
             return self.peers.ask(owner, poll, poll.frame)
@@ -124,7 +126,9 @@ class Poll(Request):
         del self._polls.open[self]
 
     def ask(self, owners: Iterable[NodeId], even_late: bool = False) -> None:
-        """Sends the question to those of the owners that were not asked yet, but to one that seems down only if `even_late`."""
+        """Sends the question to those `owners` that were not asked yet. It skips an owner that seems down, unless
+        `even_late`.
+        """
         peers = self._peers
         for owner in owners:
             is_new = not (owner in self.awaited or owner in self.answers or owner == peers.me)

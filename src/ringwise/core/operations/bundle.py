@@ -37,7 +37,7 @@ class Bundle(Step, kw_only=True):
         return [each for step in self.steps for each in step.parts()]
 
     def names(self) -> None:
-        """Returns None in place of a list of the collection members that the commands use, because they may use any member."""
+        """Returns None, which means that the commands may use any member of the key's collection."""
 
     def run(self, working_copy: WorkingCopy) -> bytes:
         replies = []

@@ -145,8 +145,9 @@ def read_context(record: bytes) -> bytes:
 
 
 def forget(working_copy: WorkingCopy, context: bytes) -> None:
-    """Deletes those versions of a RENAME's source that `context` covers, and keeps later versions. If a later value exists,
-    it writes the kind of tombstone that SREM leaves, because an ordinary tombstone could hide that value.
+    """Deletes those versions of a RENAME's source that `context` covers, and keeps later versions.
+
+    If a later value exists, it writes a member tombstone, as SREM does, because a tombstone of the key could hide that value.
     """
     seen = msgspec.msgpack.decode(context, type=Context)
     siblings = versions.living_versions(working_copy.record)
@@ -163,8 +164,10 @@ def forget(working_copy: WorkingCopy, context: bytes) -> None:
 
 
 def move_out(working_copy: WorkingCopy, context: bytes) -> None:
-    """Deletes a RENAME's source as `forget` does. If the key was incremented since the copy, it deletes all versions, and the
-    caller has to copy the record from just before this call. Raises OverLimit if the record exceeds RECORD_BYTES_MAX.
+    """Deletes the versions of a RENAME's source that were copied, which `context` covers. Raises OverLimit for a record above
+    RECORD_BYTES_MAX.
+
+    If the key was incremented since the copy, it deletes all versions. The caller must then copy again, from the old record.
     """
     if records.size_of(working_copy.record) > RECORD_BYTES_MAX:
         raise OverLimit(SOURCE_STAYS)

@@ -100,11 +100,10 @@ def _begun_at_zero(record: bytes, wall_ms: int, amount: Number) -> _Sum | None:
 
 
 def increment_once(working_copy: WorkingCopy, amount: int, session: bytes, counter: int) -> bool:
-    """Applies the increment number `counter` of a client's session, for RW.INCR. Returns True if it was applied before. Raises
-    SequenceGap if an earlier one is missing.
+    """Adds `amount` to a counter exactly once, for RW.INCR. Returns True, and adds nothing, if it was added before.
 
-    Session and number form the dot of the new version. If two nodes write it at the same time, both versions stay, and one
-    counts.
+    `counter` numbers the increments of the client's `session`, and SequenceGap is raised if an earlier one is missing. The
+    two form the dot of the new version, so the increment counts once even if two nodes write it at the same time.
     """
     actor = session_actor(session)
     record = working_copy.record
@@ -128,7 +127,7 @@ def increment_once(working_copy: WorkingCopy, amount: int, session: bytes, count
 
 
 def _number(working_copy: WorkingCopy) -> tuple[list[Sibling], VisibleValue]:
-    """Returns the key's versions, and the value to add to. Raises WrongType for a collection or a HyperLogLog."""
+    """Returns the key's versions, and the counter value that they show. Raises WrongType for a collection or a HyperLogLog."""
     record = working_copy.record
     siblings = (
         reading.beside_members(record) if record and record[FORM_AT] > GENERAL else records.unpack(record).siblings
@@ -143,8 +142,9 @@ def _number(working_copy: WorkingCopy) -> tuple[list[Sibling], VisibleValue]:
 
 
 def _leftovers(siblings: list[Sibling], value: VisibleValue, wall_ms: int) -> list[Sibling]:
-    """Returns the versions that remain of an expired value, which the next increment has to replace. A version with the same
-    dot as an increment that counts is not returned, because two nodes have then written the same RW.INCR (V9).
+    """Returns the versions that remain of an expired value, which the next increment has to replace.
+
+    It leaves out the duplicate of a live increment, which exists if two nodes have written the same RW.INCR (V9).
     """
     if value.base is not None or len(siblings) == len(value.contributions) + (value.expiry_ms > 0):
         return []

@@ -16,8 +16,8 @@ def expire(working_copy: WorkingCopy, expiry_ms: int, conditions: int = 0) -> tu
     """Sets the key's expiry if `conditions`, such as NX or GT, are met. 0 removes the expiry, and a past time deletes the
     key.
 
-    Returns whether the key was changed, and its value for GETEX. That command sets the condition PLAIN, which demands a
-    string.
+    Returns whether the key was changed, and the value that GETEX replies. GETEX passes the condition PLAIN: the key must hold
+    a string.
     """
     record = working_copy.whole()
     if (large := to_keep_value(record)) is None:

@@ -28,7 +28,10 @@ def is_past(working_copy: WorkingCopy, expiry_ms: int) -> bool:
 def fields_expire(
     working_copy: WorkingCopy, bytes_max: int, expiry_ms: int, condition: int, names: Sequence[bytes]
 ) -> list[int]:
-    """Sets the expiry of some fields, and returns Redis's code for each. 0 means never, and a past time deletes them."""
+    """Sets the expiry of the fields `names`, and returns for each the number that HEXPIRE or HPERSIST replies.
+
+    An `expiry_ms` of 0 removes the expiry, and a past time deletes the fields.
+    """
     replies: list[int] = []
     if len(names) > FIELDS_AT_ONCE:
 

@@ -22,7 +22,9 @@ class Aborted(Interrupted):
 
 
 class OutOfReach(Aborted):
-    """Raised when a step uses a key that its lease does not cover. An empty `key` means another bucket, or all keys."""
+    """Raised when a step uses a key that its lease does not cover. `key` is empty if the step needs another bucket, or all
+    keys.
+    """
 
     def __init__(self, bucket: Bucket, key: bytes = b"") -> None:
         super().__init__(no_step(bucket, "the keys of a script or of a watched transaction need the same {hashtag}"))
@@ -37,7 +39,7 @@ class NeedsSync(Interrupted):
 
 
 class NoStep(Refused):
-    """The error for commands that cannot run as one step. An owner also reports `OutOfReach` to the client's node this way."""
+    """The error CROSSSLOT, for commands that cannot run as one step. `OutOfReach` reaches the client's node as this error."""
 
     code = "CROSSSLOT"
 
@@ -97,7 +99,7 @@ class WorkingCopies:
         return len(self._uses) - 1
 
     def undo(self, savepoint: int) -> None:
-        """Reverts all changes since the savepoint. The method `used` still lists the keys that were changed."""
+        """Reverts all changes since the savepoint. The reverted keys still count as used, so `used` lists them."""
         for uses in reversed(self._uses[savepoint:]):
             for working_copy, record in uses.values():
                 working_copy.record = record

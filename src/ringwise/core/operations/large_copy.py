@@ -29,8 +29,9 @@ NOT_STAGED = "the owners of the target have changed during the copy, nothing was
 
 
 class Unstaged(Interrupted):
-    """Raised by a step that needs a large copy of its own keys, which the owners have not staged yet. The step runs again
-    when `stage` has called back.
+    """Raised by a step that copies a large collection, if the owners have not staged the copy yet.
+
+    The catcher calls `stage` to send the copy to the owners, and runs the step again when that is done.
     """
 
     def __init__(self, stage: Callable[[Level, Work], None], is_first: bool) -> None:
@@ -53,7 +54,9 @@ def content_of_result(role: str, result: Combination) -> Content:
 
 
 def content_of(role: str, record: bytes, wall_ms: int) -> Content:
-    """Returns the collection of the content type `role` in `record`, as the content of a large copy."""
+    """Returns the members of the collection in `record`, in the form from which a large copy is built. `role` is the
+    collection's content type.
+    """
     source = source_in(role, record, wall_ms)
     return Content(role, source.batches, source=source)
 
@@ -66,7 +69,7 @@ def is_absent(working_copy: WorkingCopy) -> bool:
 
 
 def has_placed(working_copy: WorkingCopy, actor: bytes) -> bool:
-    """Returns whether the copy whose versions `actor` has written was ever stored under this key."""
+    """Returns whether a large copy was ever stored under this key. The copy is known by `actor`, which wrote its versions."""
     return versions.seen_dots(working_copy.record).has_actor(actor)
 
 

@@ -123,7 +123,9 @@ def _replaces(version: Sibling, value: Sibling) -> bool:
 
 
 def _type_of(version: Sibling) -> str:
-    """Returns a label that all versions of one type share, or "" for those that go with any type, such as expiries."""
+    """Returns a label for the data type to which a version belongs, such as "string". Returns "" for expiries and tombstones,
+    which go with any type.
+    """
     if version.tombstone or version.content_type in (EXPIRY, MEMBER_TOMBSTONE):
         return ""
     is_string = is_value(version) or version.content_type == CONTRIBUTION

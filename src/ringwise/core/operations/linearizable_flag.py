@@ -34,8 +34,8 @@ def ended(state: bytes, dots: DotSource) -> bytes:
 
 
 def without_expired(state: bytes, at_ms: int, dots: DotSource) -> bytes:
-    """Returns `state` with every expiry up to `at_ms` made permanent, for the key and its fields, whatever an owner's clock
-    says.
+    """Returns `state` without what has expired by `at_ms`, be that the key or some of its fields. The expired data then stays
+    gone, even at an owner whose clock is behind.
     """
     # hot path
     if expiries.has_no_expiry(state):
@@ -46,8 +46,8 @@ def without_expired(state: bytes, at_ms: int, dots: DotSource) -> bytes:
 
 
 def mark(working_copy: WorkingCopy) -> None:
-    """Gives the record the linearizable flag. First it makes permanent what has expired by this node's clock, because clients
-    may have seen that data vanish.
+    """Gives the record the linearizable flag. First it deletes what has expired by this node's clock, because clients may
+    have seen that data vanish.
     """
     # hot path
     if not has_linearizable_flag(record := working_copy.record):
@@ -58,8 +58,10 @@ def mark(working_copy: WorkingCopy) -> None:
 
 
 def merge_counted(answers: Sequence[bytes], owners: int) -> bytes:
-    """Merges the records that a majority of the key's `owners` have returned, if the key is still a register. The state that
-    counts depends on how many owners have accepted it. The result is a register, which an agreed step still has to convert.
+    """Merges the `answers` of a majority read, for a key that is still a register. `owners` is the number of the key's
+    owners.
+
+    It takes the newest state that Paxos may have chosen, and merges ordinary writes into it. The result is still a register.
     """
     agreed = register.lasting(answers, answers, owners)
     ordinary = sorted(filter(None, map(register.ordinary_state, answers)), key=versions.max_stamp)
@@ -83,10 +85,10 @@ def merge_saved(
     owners: int,
     joined: Callable[[list[bytes]], bytes],
 ) -> bytes:
-    """Merges the copies that a backup has of a linearizable key with the key's `late` writes.
+    """Returns the record to restore for a linearizable key: the merge of its `copies` in a backup, and of its `late` writes.
 
-    `votes` are the records of those `owners` that are in the backup and could vote, with b"" for one that had no record.
-    `joined` merges ordinary records.
+    `joined` merges ordinary records. For a register, `votes` show which copy Paxos may have chosen. They are the records of
+    the saved owners that could vote, or b"" where one had none, out of `owners` owners in all.
     """
     ordinary = [*map(register.ordinary_state, copies), *late]
     if any(map(has_linearizable_flag, copies)):
@@ -100,7 +102,8 @@ def merge_saved(
 
 
 def with_flag(record: bytes, dots: DotSource) -> bytes:
-    """Converts a register into a record with the linearizable flag. Any other record has the flag, and is returned unchanged.
+    """Converts a register into a record with the linearizable flag, and returns any other record unchanged.
+
     A majority of the owners must hold this same register, or it must come from `merge_counted`.
     """
     if not register.is_register(record):

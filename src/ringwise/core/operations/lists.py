@@ -170,8 +170,8 @@ def list_pop(working_copy: WorkingCopy, left: bool, count: int) -> list[bytes] |
 def list_trim(working_copy: WorkingCopy, start: int, stop: int, most: int = 0) -> list[tuple[bool, Stretch]]:
     """Trims the list as LTRIM does, and returns [].
 
-    If `most` is not 0 and more than `most` elements would go, it removes nothing. It returns instead, for each end to trim,
-    whether that is the left end, and the `low`, `high` and `stamp` with which `list_remove` can remove the elements in parts.
+    If more than a nonzero `most` elements would go, it removes nothing, and the caller has to remove them in parts by
+    `list_remove`. The result then has that function's arguments for each end to trim: `(left, (low, high, stamp))`.
     """
     ends = working_copy.sum if type(working_copy.sum) is _Ends else _Ends(working_copy)
     first, end = span(start, stop, size := ends.number)
@@ -277,7 +277,7 @@ def list_store_entries(working_copy: WorkingCopy, bytes_max: int, entries: Seque
 def list_merge(
     working_copy: WorkingCopy, bytes_max: int, entries: Sequence[bytes], removed: Sequence[Sibling] = ()
 ) -> None:
-    """Adds entries of another list to its copy under this key, with their sort keys, and deletes the entries `removed`."""
+    """Brings the copy of a list under this key up to date: adds `entries`, which keep their sort keys, and deletes `removed`."""
     _write(working_copy, _elements(working_copy), [(ENTRY, each) for each in entries], removed, bytes_max, EDITED)
 
 

@@ -27,7 +27,7 @@ _decode_siblings = msgpack.Decoder(list[tuple[bytes, str, int, int]]).decode
 
 
 class Verdict(IntEnum):
-    """What has become of a saved key. Nodes send these numbers to each other, so they never change."""
+    """The result of restoring or merging one saved key. Nodes send these numbers to each other, so they never change."""
 
     WRITTEN = 0
     EQUAL = 1  # The key had all of the saved value already.
@@ -38,8 +38,10 @@ class Verdict(IntEnum):
 
 
 def load_strings(working_copy: WorkingCopy, expected: bytes, sessions: bytes, siblings: bytes) -> None:
-    """Replaces the key's value by a string. `siblings` is a msgpack list with the value, content type, flags and expiry of each,
-    the newest first. `sessions` is a context with the increments of RW.INCR that it includes (V9), or is empty.
+    """Replaces the key's value by a string, which may have several concurrent values.
+
+    `siblings` is a msgpack list with the value, content type, flags and expiry of each, the newest first. `sessions` is a
+    context token that names the RW.INCR increments which the string includes (V9), or is empty.
     """
     _check_unchanged(working_copy, expected)
     replaced = contexts.context_with_record(Context.parse(sessions), working_copy.record) if sessions else None
@@ -131,7 +133,9 @@ def judge(record: bytes, wall_ms: int, role: str, count: int, digest: bytes, rep
 
 
 def check_room(working_copy: WorkingCopy) -> None:
-    """Raises OverQuota or DisksFull if the bucket is full. The writes of `ringwise undo` pass no connection that checks that."""
+    """Raises OverQuota or DisksFull if the bucket is full. Client connections check that for other writes, but the writes of
+    `ringwise undo` come through none.
+    """
     if working_copy.bucket.is_full:
         raise working_copy.bucket.no_room()
 

@@ -42,8 +42,9 @@ def in_parts[T](
     first: Callable[[Sequence[T]], int | None] | None = None,
     at_once: int = 0,
 ) -> int:
-    """Calls `change` on each slice of `items`, or `first` on the first slice, and returns the sum of the results. Other work may
-    run between two calls. A Failure undoes the changes of all slices.
+    """Calls `change` on one slice of `items` after another, and returns the sum of the results.
+
+    `first`, if given, replaces `change` for the first slice. Other work may run between slices. A Failure undoes all changes.
     """
     before = working_copy.record
     total = 0

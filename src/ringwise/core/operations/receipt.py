@@ -49,8 +49,10 @@ def _keep(working_copy: WorkingCopy, receipt: bytes) -> None:
 
 
 class StepWithReceipt(WideStep, kw_only=True):
-    """Wraps a step, and returns its encoded receipt. If the step has no reply of its own, the receipt has the key's records
-    before and after it. A *repeated try* is sent when the first try has got no answer.
+    """Wraps a step so that it takes effect only once, and returns the encoded receipt as its result.
+
+    If the step has no reply of its own, the receipt has the key's records before and after the step. A *repeated try* is sent
+    when the first try has got no answer.
     """
 
     step: Step

@@ -180,11 +180,10 @@ def _add_to_counter(working_copy: WorkingCopy, saved: Member, sessions: bytes) -
 
 
 def _includes(working_copy: WorkingCopy, contributions: Sequence[Sibling], saved: Member) -> bool:
-    """Returns whether a counter includes the saved number already. It does if a contribution has one of the number's origins.
+    """Returns whether the counter with these `contributions` includes the saved number already.
 
-    It also counts as included if the number was set, as by a RENAME, and the counter is certainly older, because the number
-    may be a copy of that counter. "Certainly" allows for clocks that differ, and for increments that backdate their stamps
-    (R11).
+    It does if a contribution has one of the number's origins. A saved number that was set, as by a RENAME, may be a copy of
+    the counter. So it also counts as included if the counter is older, by more than the clocks can differ.
     """
     certainly_older = min(saved.origins) - stamp_at(working_copy.clock.max_offset_ms)
     if not saved.is_counter and any(each.flags < certainly_older for each in contributions):
@@ -251,8 +250,10 @@ def _add_to_field(working_copy: WorkingCopy, bytes_max: int, kind: Kind, saved: 
 
 
 def _merge_rows(working_copy: WorkingCopy, bytes_max: int, rows: dict[bytes, bytes]) -> None:
-    """Adds the saved rows that the key's stream lacks, and updates the stream's last id and counts. A consumer group skips
-    the added entries that it had delivered before, unless it would then also skip an undelivered entry.
+    """Adds the saved rows that the key's stream lacks, and updates the stream's last id and counts.
+
+    A consumer group does not deliver again the added entries that it had delivered when it was saved. The exception is a
+    group that has yet to deliver an older entry.
     """
     stream = streams.stream_of(working_copy)
     absent = [row for row in rows.values() if not (row.startswith((GROUPS, HEAD)) or _has_row(stream, row))]
@@ -278,8 +279,8 @@ def _merge_rows(working_copy: WorkingCopy, bytes_max: int, rows: dict[bytes, byt
 
 
 def _has_row(stream: Stream, row: bytes) -> bool:
-    """Returns whether a stream has a saved row. An entry is known by its id and its fields, because the rest of its name tells
-    the writer, which RESTORE and an import do not keep.
+    """Returns whether a stream has a saved row. Entries are compared only by id and fields, and not by their writer, which
+    RESTORE and an import do not keep.
     """
     if stream.row(row[NAME]) is not None:
         return True

@@ -70,7 +70,9 @@ class SavedPart(Struct, array_like=True):
 
 
 def role_of(shown: Sibling) -> str:
-    """Returns STRING if the visible version is a string or a counter, and otherwise its content type."""
+    """Returns the type of a key whose visible version is `shown`: STRING for a string or a counter, and else the content
+    type.
+    """
     return shown.content_type if shown.content_type.startswith("\0") else STRING
 
 
@@ -148,7 +150,10 @@ def _without_time(row: bytes) -> bytes:
 
 
 def _as_number(record: bytes, shown: Sibling, wall_ms: int) -> list[Member]:
-    """Returns a list with one nameless `Member` that holds the string's value, or [] if that value is no number."""
+    """Returns the number in a string or counter as a list of one `Member`, or [] if the value is no number.
+
+    The `Member` has an empty name, and carries the stamps by which a merge recognizes the number (saved_merge.py).
+    """
     try:
         number_of(shown.value)
     except NotANumber:
@@ -185,7 +190,9 @@ def _members_of(record: bytes, role: str, wall_ms: int) -> Iterator[Member]:
 
 
 def _rows_of(stream: Stream) -> Iterator[Member]:
-    """Yields a stream's rows without its groups. The entries come first, or XAUTOCLAIM could drop their pending entries."""
+    """Yields a stream's rows, except those of its consumer groups themselves. Entries come before the rows that mark them as
+    pending, because XAUTOCLAIM drops such a row if its entry is missing.
+    """
     for section in (stream_rows.ENTRIES, stream_rows.CONSUMERS, stream_rows.PENDING):
         yield from (Member(b"", row.value) for row in stream.rows(section, section))
     yield Member(b"", copied_head(stream))

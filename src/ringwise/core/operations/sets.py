@@ -28,7 +28,7 @@ def _members(working_copy: WorkingCopy) -> Members:
 
 
 def set_add(working_copy: WorkingCopy, bytes_max: int, *members: bytes) -> int:
-    """Adds members, and returns how many are new. If it adds any, it also drops what expired members have left."""
+    """Adds members to a set, and returns how many are new. If any is new, the remains of expired members are removed, too."""
     if len(members) > AT_ONCE:
         return in_parts(working_copy, members, lambda part: set_add(working_copy, bytes_max, *part))
     if type(pending := working_copy.sum) is RowWrites and pending.goes_on(MEMBER, members):

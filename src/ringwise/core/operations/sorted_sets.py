@@ -26,8 +26,10 @@ COUNTS_CHANGED = 16  # ZADD with CH
 
 
 def score_set(working_copy: WorkingCopy, bytes_max: int, conditions: int, *pairs: bytes) -> int:
-    """Sets members and encoded scores, which `pairs` alternates. `conditions` has the options of ZADD as bits. Returns the
-    number of new members, and with COUNTS_CHANGED also of changed ones.
+    """Adds members or sets their scores, for ZADD. `pairs` alternates members and encoded scores, and `conditions` has the
+    options as bits.
+
+    Returns how many members are new. With the option COUNTS_CHANGED, those with a changed score count too.
     """
     if len(pairs) > AT_ONCE:
         return in_parts(working_copy, pairs, lambda part: score_set(working_copy, bytes_max, conditions, *part))

@@ -124,10 +124,11 @@ def takes_away(role: str, change: Change) -> bool:
 
 
 def leave(working_copy: WorkingCopy, role: bytes, context: bytes) -> tuple[bytes, bool] | None:
-    """Deletes the versions of the source that `context` covers, or all versions if a member was incremented since the copy.
+    """Deletes a RENAME's source after it was copied, and returns the changes that the source has had since the copy.
 
-    Returns a record with the changes since the copy, and whether they were deleted, too. That record is b"" if the collection
-    was replaced meanwhile. Returns None, and deletes nothing, if the changes are too many to be listed.
+    It deletes the versions that `context` covers, or all versions if a member was incremented since. The result is a record
+    of the changes, and whether these were deleted, too. That record is b"" if the collection was replaced as a whole. If the
+    changes are too many to list, it deletes nothing, and returns None.
     """
     record = working_copy.record
     if is_replaced(role.decode(), record, working_copy.wall_ms):

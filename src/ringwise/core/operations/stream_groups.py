@@ -38,8 +38,8 @@ Delivered: TypeAlias = list[bytes]  # the values of entries; one that was delete
 
 
 class Counts(NamedTuple):
-    """A stream's head, length and first id. From these follows how many entries a consumer group has read, unless entries
-    were deleted from the middle of the stream.
+    """The figures of a stream, such as its length and its first and last ids, that tell how many entries a consumer group has
+    read. They cannot tell that if entries were deleted from the middle of the stream.
     """
 
     head: Head
@@ -113,8 +113,10 @@ class _Visit:
         self._changed[value[NAME]] = value
 
     def end(self, bytes_max: int) -> None:
-        """Writes the changes, and when the consumer was last seen. Without changes, it does so at most once every SEEN_STEP_MS.
-        The stream may grow to 1.5 times `bytes_max`, so that consumers can still read a full one.
+        """Writes the collected changes, and the time at which the consumer was last seen.
+
+        If nothing else has changed, that time is written at most once every SEEN_STEP_MS. The stream may grow to 1.5 times
+        `bytes_max`, so that consumers can still read a full stream.
         """
         stream = self.stream
         now_ms = self.working_copy.now_ms

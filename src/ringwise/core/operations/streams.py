@@ -226,8 +226,10 @@ def cursor_at(working_copy: WorkingCopy, epoch: bytes, id_: Id) -> rows.Cursor:
 
 
 def copied_group(stream: Stream, group: rows.Group) -> bytes:
-    """Encodes a group for a copy of its stream. A group recognizes an undelivered entry below its last id by the entry's dot,
-    but a copy has new dots. So the copied group's last id is just before the first such entry.
+    """Encodes a consumer group for a copy of its stream.
+
+    If the group has missed an entry below its last delivered id, that id is moved back to just before the entry. The original
+    group recognizes such an entry by its dot, but the copy has new dots.
     """
     last = group.last
     read = group.read

@@ -17,8 +17,10 @@ DELETE_KEY = Write(value=DELETES_EARLIER, tombstone=True)
 
 
 def tombstone_of_absent(record: bytes, wall_ms: int) -> Write:
-    """Returns the tombstone that a DEL writes if it finds the key absent. The tombstone keeps the marks by which increments
-    refer to the absent key, so that a concurrent increment still counts (core/data/types/counter.py).
+    """Returns the tombstone that a DEL writes if it finds the key absent.
+
+    An increment names the deletion or expiry after which its counter began (core/data/types/counter.py). The tombstone
+    carries that name on, so that a concurrent increment still counts.
     """
     living = versions.living_versions(record)
     return Write(cut_tag(Fields(HASH, living, wall_ms).cut) + VisibleValue(living, wall_ms).tag, tombstone=True)
@@ -88,9 +90,8 @@ def put_unless_seen(
 ) -> None:
     """Retries a SET whose first attempt, with the dot (`actor`, `counter`), has reached only some owners.
 
-    It writes nothing if the key has seen that dot, and nothing hides the value (V5). Otherwise it writes a version that
-    supersedes the first attempt (V10). Raises Busy if a collection has replaced the first attempt, whose value may never have
-    been visible.
+    It writes the value in place of the first attempt (V10), unless the key has seen that dot and no concurrent write hides it
+    (V5). Raises Busy if a collection has replaced the first attempt, whose value may never have been visible.
     """
     version = versions.version_at(head := head_of(working_copy.record), actor, counter)
     is_seen = versions.seen_dots(head).has(actor, counter)

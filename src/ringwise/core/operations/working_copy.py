@@ -121,8 +121,8 @@ class WorkingCopy(Struct, eq=False):
     def stamp_to_overwrite(self) -> int:
         """Returns the stamp for a write that replaces whatever value the key has.
 
-        That is the step's usual stamp, which may lag behind the clock. But if the step has not used the key before, it is the
-        present time, because the step would have done the same after a concurrent SET (R11).
+        If the step has not used the key before, this is the present time, because the write depends on no earlier value.
+        Otherwise it is the step's usual stamp, which may lag behind the clock so that a concurrent SET wins (R11).
         """
         # hot path
         if self.uses > 1:

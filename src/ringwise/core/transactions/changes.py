@@ -31,7 +31,7 @@ _row_of = attrgetter("row")
 
 
 class Group(Struct, eq=False):
-    """The keys of one group that a run has used."""
+    """One group of keys that a participant has used, with the checksums to compare and the changes to store."""
 
     sent: BulkGroup
     changes: list[Change]

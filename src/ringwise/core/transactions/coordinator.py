@@ -81,7 +81,7 @@ Reports: TypeAlias = dict[NodeId, Report]
 
 @dataclass(eq=False, slots=True)
 class Lessons:
-    """What the attempts of a transaction have learnt for the next one."""
+    """What a transaction carries from one attempt to the next, such as the groups to lock and the nodes to avoid."""
 
     locks: LockSet
     keys: dict[bytes, None] = field(default_factory=dict)  # The run is likely to use these.
@@ -261,8 +261,9 @@ class Attempt:
         return reports
 
     def _awaited_leaseholders(self) -> list[NodeId]:
-        """Returns the leaseholders of the groups whose locks other transactions may be waiting for (R20). One of them should
-        write the decision, because that one stores its changes first, and the others can then go on sooner.
+        """Returns the leaseholders of the groups whose locks other transactions may be waiting for (R20).
+
+        One of them should write the decision, because the writer stores its changes first, which shortens that wait.
         """
         locks = self._lessons.locks
         if locks.conflicts:
@@ -279,8 +280,9 @@ class Attempt:
         return reports
 
     def _decision_beside(self, key: bytes) -> bytes:
-        """Returns a key for the decision that has the same owners as the changed `key`, so that it involves no further node.
-        Returns the attempt's name if SLOT_TRIES tries find none.
+        """Returns a key for the decision that has the same owners as the changed `key`, so that no further node is involved.
+
+        It tries SLOT_TRIES candidates. If none fits, it returns the attempt's name, which may have any owners.
         """
         owner_set = self._shared.topology.owner_set
         slot_of = self._bucket.slot_of
@@ -309,9 +311,10 @@ class Attempt:
             self._finish(key for key in written if self.leaseholder_of(key) in failed)
 
     def _reach_decision(self, changed: Reports) -> bool:
-        """Gets a majority to agree on the commit, or raises a Failure. Returns True, unless too few owners may have stored
-        the transaction's large copy. A participant that writes the decision stores its changes at once, so its report is
-        removed from `changed`.
+        """Gets a majority to agree on the commit, or raises a Failure. Returns False if the transaction has a large copy that
+        too few owners may have stored, and otherwise True.
+
+        A participant that writes the decision stores its changes at once, so its report is removed from `changed`.
         """
         is_synced = any(each.is_synced for each in changed.values())
         decider = next((leaseholder for leaseholder, each in changed.items() if each.can_decide), None)

@@ -26,7 +26,10 @@ FIRST_AT_ONCE = 8  # So many are loaded first, when nothing is known of their si
 
 
 class OwnCopies(WorkingCopies):
-    """The working copies of a participant. `repair` makes the records of some keys equal at a majority, and waits for that."""
+    """The working copies of a participant, which are made from this node's own records.
+
+    The callback `repair` makes the records of some keys equal at a majority, and waits for that.
+    """
 
     def __init__(
         self,

@@ -106,7 +106,7 @@ class Decision:
         return changes[: KEYS_AT_ONCE if is_small else 1]
 
     def tell_others(self) -> None:
-        """Announces that the stored decision is settled, to the owners that were asked because the voter was slow."""
+        """Tells the owners that were asked in addition to a slow voter, if any, that the decision is stored and settled."""
         if self._others:
             step = SettledStep(self._change.row_key, self._change.slot, EVERYWHERE, self._voting.frames[0].lease.ballot)
             self._tools.keys.leases.tell_settled(step, self._others)

@@ -90,8 +90,9 @@ class _Queues:
 
 
 def _is_of_leaseholder(lock: GroupLock) -> bool:
-    """Returns whether a lock only holds back plain SETs for a leaseholder's step. No other lock delays SETs without being
-    exclusive. Such a lock must not queue behind others, because those wait for the step to end.
+    """Returns whether a lock was taken by the leaseholder of an ordinary step, only to hold back plain SETs.
+
+    Such a lock must not queue behind the locks of transactions, because those wait for the step to end.
     """
     return lock.delays_sets and not lock.exclusive
 

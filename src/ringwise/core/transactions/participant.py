@@ -239,8 +239,10 @@ class Participant:
                 wait(barrier.waiting.append)
 
     def _admit(self, changes: list[Change]) -> bool:
-        """Returns whether there are changes. Raises a Failure if this node would refuse to write them now, or if a backup is
-        under way. The check comes before the decision, because a committed change cannot be refused.
+        """Checks that this node could write the changes now, and raises a Failure if not, as during a backup. Returns False
+        if `changes` is empty.
+
+        The check comes before the decision, because a committed change cannot be refused.
         """
         keys = self._tools.keys
         refusals = list[Failure]()
@@ -291,7 +293,9 @@ class Participant:
         self.commit()
 
     def step_aside(self) -> None:
-        """Releases the key of the decision and the group of a large copy, which others need to find out the decision."""
+        """Lets other nodes decide the transaction, or find out its decision. For that, it releases the key of the decision,
+        and the group that receives a large copy.
+        """
         decision = self._decision
         placing = self._placing
         self._decision = None

@@ -33,8 +33,10 @@ _WORDS = frozenset((ALIVE, ABORT, RELEASE))  # These get no reply.
 
 
 class ParticipantRequests:
-    """Receives the requests of transactions' coordinators, and keeps this node's own `Contacts` alive. Other protocols add
-    themselves to `servers`, by the kind of request, and to `hearers` for notices without a reply.
+    """Receives the requests that the coordinators of transactions send to this node, and renews the leases of this node's own
+    `Contacts`.
+
+    Other protocols register a handler in `servers` for a kind of request, or in `hearers` for notices that need no reply.
     """
 
     def __init__(self, shared: SharedState, participants: Participants) -> None:

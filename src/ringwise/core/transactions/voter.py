@@ -47,7 +47,9 @@ class TransactionLease:
 
 
 class Voter:
-    """Compares the checksums of transactions with this owner's records, promises their ballots, and accepts their intents."""
+    """This owner's side of the vote on a transaction. It checks by checksums that it has the same records as the transaction
+    has read, promises the transaction's ballot, and accepts its intents.
+    """
 
     def __init__(self, shared: SharedState, acceptor: StepAcceptor) -> None:
         self._shared = shared

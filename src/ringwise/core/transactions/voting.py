@@ -39,7 +39,7 @@ MS_A_KEY = 1.0  # A slow voter gets so much more time for each key, because anot
 
 
 class Tools(Struct):
-    """The protocols of a node that its participants use."""
+    """The parts of a node that its participants use, such as its `Voter`."""
 
     shared: SharedState
     keys: LeasedKeys
@@ -279,7 +279,9 @@ class ParticipantVoting:
         return ended
 
     def _patience_with_queue_ms(self, patience_ms: float) -> float:
-        """Returns `patience_ms` plus some time for each lease granted here, because a voter may serve those steps first."""
+        """Returns how long to wait for a voter: `patience_ms`, plus some time for each key that is leased at this node. The
+        voter may serve the steps on those keys first.
+        """
         return patience_ms + MS_A_KEY * len(self._acceptor.granter.names)
 
     def _patience_ms(self) -> float:

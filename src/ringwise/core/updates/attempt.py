@@ -146,8 +146,9 @@ class Attempt(Struct, LeasedKey, eq=False):
             means.keys.ask_owners(self)
 
     def _finding(self, own: bytes | None) -> Finding:
-        """Returns what the checksums in the grants show about the key, for the case that they do not count as a read. `own`
-        is the checksum that this node's grant would have.
+        """Returns what the checksums in the grants show about the key, such as that the records differ or a step is open.
+
+        It is called when these checksums cannot replace a read. `own` is the checksum that this node's grant would have.
         """
         lease = self._lease
         told = {own, *lease.told}
@@ -267,8 +268,8 @@ class Attempt(Struct, LeasedKey, eq=False):
     def _confirm(self, record: bytes, after: bytes) -> None:
         """Makes sure that W owners have the `record` on which the steps' replies depend, by writing it back if need be (R2).
 
-        The steps' own write of `after` does that too, unless it carries only some members of a collection. If no write at all
-        is under way, the attempt ends here.
+        That is not needed if the steps are writing a whole new record `after`. If no write is under way, the attempt ends
+        here.
         """
         keys = self._means.keys
         if record and keys.is_on_too_few(self) and ((names := self.names()) is not None or after is record):

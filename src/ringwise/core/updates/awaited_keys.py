@@ -115,7 +115,9 @@ class AwaitedKeys:
                 self._unsettled.pop(line.row_key, None)
 
     def is_spoken_for(self, slot: int, row_key: bytes, role: str) -> bool:
-        """Returns whether the key has members of the type `role`, and at least as many commands already wait for them."""
+        """Returns whether commands that already wait will take all members of the key. That is False if the key has no
+        members of the type `role`.
+        """
         earlier = sum(line.length for _, line in self._lines_for(row_key) if line.role == role)
         return bool(earlier) and 0 < self._count(state_of(self._store.find(slot, row_key) or b""), role) <= earlier
 

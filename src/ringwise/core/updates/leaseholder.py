@@ -269,7 +269,9 @@ class Leaseholder:
             del self.by_name[queue.row_key]
 
     def _end_abandoned(self, queue: KeyQueue, waiting: Waiting) -> None:
-        """Refuses a step that has not run because it was abandoned, or runs it anew if its client is there after all (R22)."""
+        """Handles a step that was skipped because its client seemed to have given up (R22). The step runs anew if the client
+        turns out to be still waiting, and is refused otherwise. A forwarded step is always refused.
+        """
         sink = waiting.sink
         again = partial(self._run, waiting.key, waiting.step, waiting.asked, sink, waiting.index, queue.bucket)
         if sink.is_forwarded():  # Its sender knows the order of the steps.

@@ -81,7 +81,7 @@ class _Place(Struct):
 
 
 class _Question(Struct):
-    """Asks the owners whether some streams still end where their lines wait, for a reader that waits behind `$`."""
+    """Asks the owners whether some streams have got no entries since their lines began to wait, for a new XREAD with `$`."""
 
     lines: list[_Line]
     then: Callable[[bool], None]
@@ -267,7 +267,9 @@ class Waiters:
         self._timer.at(self._review_ms)
 
     def _compare(self) -> None:
-        """Sends each owner the digest of its lines. One that has not confirmed the last digest first gets all lines again."""
+        """Sends each owner the digest of this node's lines for that owner's keys. An owner that has not confirmed the
+        previous digest is first sent all these lines again.
+        """
         self._digests = {owner: digest for owner, digest in self._digests.items() if digest}
         doubtful = self._asked.keys() & self._digests
         self._asked = dict(self._digests)
