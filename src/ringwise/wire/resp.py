@@ -198,7 +198,9 @@ class RequestParser:
 
 
 def _parse_head(head: bytes) -> tuple[bytes, int]:
-    """Parses the lines before a key, such as `*2 $3 GET $16`, into the command's name and the key's length, -1 if invalid."""
+    """Parses the four lines of a request that precede its key, such as `*2 $3 GET $16`, and returns the command's name and
+    the key's length. The length is -1 unless the lines begin a valid, short request.
+    """
     if len(head) > _HEAD_BYTES_MAX or len(lines := head.split(b"\r\n")) != 4:
         return b"", -1
     count, name_header, name, key_header = lines

@@ -160,7 +160,9 @@ class Rights:
         return self.buckets is None or label in self.buckets
 
     def uses_channel(self, name: bytes, is_pattern: bool) -> bool:
-        """Returns whether the user may subscribe. If a pattern matches key events of other buckets, delivery leaves them out."""
+        """Returns whether the user may subscribe to a channel or pattern. A pattern is allowed even if it matches key events
+        of forbidden buckets, because those are not delivered.
+        """
         return (is_pattern or self.hears(name)) and any(each.subscribes(name, is_pattern) for each in self._selectors)
 
     def hears(self, channel: bytes) -> bool:

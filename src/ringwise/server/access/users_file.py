@@ -47,7 +47,7 @@ def checked_name(name: bytes) -> bytes:
 
 
 def accounts_in(text: bytes, check_name: CheckName) -> dict[bytes, Account]:
-    """Returns the accounts in a file by name. Raises Refused if it has no user, or bad lines, whose numbers it gives."""
+    """Parses a file of users into their accounts by name. Raises Refused if the file has no user, or has invalid lines."""
     accounts: dict[bytes, Account] = {}
     problems = []
     for number, words in enumerate(map(bytes.split, text.splitlines()), 1):

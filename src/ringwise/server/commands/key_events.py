@@ -39,7 +39,7 @@ def _set(line: Request) -> Changes:
 
 
 def _zadd(line: Request) -> Changes:
-    """Returns the change that a ZADD line makes: "zincr" with INCR, which only a short line can have, and else "zadd"."""
+    """Returns the key of a ZADD line with its kind of change: "zincr" with the option INCR, and otherwise "zadd"."""
     return [(line[1], "zincr" if len(line) < 12 and _has(b"INCR", line[2:-2]) else "zadd")]
 
 
@@ -197,8 +197,8 @@ def announce_operation[T](announcement: Announcement, view: View, key: bytes, na
 
 
 def labelled(step: Step, view: View, key: bytes, is_elsewhere: bool) -> Step:
-    """Labels a step of a plan with the kind of its change, if any, so that the owner can send key events. `is_elsewhere` says
-    that the key is in another bucket, as the target of MOVE is.
+    """Returns a plan's step, labelled with the kind of change that the command makes to `key`, if any, so that the owner can
+    send key events. `is_elsewhere` says that the key is in another bucket, as the target of MOVE is.
     """
     kinds = [kind for each, kind in _changes_of(view.arguments) if each == key]
     return LabelledStep(step.name, step.arguments(), kinds[-is_elsewhere]) if kinds else step

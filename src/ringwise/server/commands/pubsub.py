@@ -121,5 +121,7 @@ def _in_use(call: Call, kind: bytes) -> Iterator[bytes]:
 
 
 def _count(call: Call, counts: Mapping[NodeId, int]) -> int:
-    """Counts the subscribers of the cluster, or on the cluster port those of this node, whose clients add up the replies."""
+    """Returns the number of subscribers in the cluster, given their `counts` by node. On the cluster port, it returns only
+    this node's count, because those clients add up the replies of all nodes.
+    """
     return counts.get(call.node.id, 0) if call.client.profile.on_cluster_port else call.node.pubsub.total(counts)

@@ -123,8 +123,10 @@ def _fcall(view: GroupView, code: bytes, key_count: int, *rest: bytes, read_only
 
 
 def _with_code(node: Node, line: Request) -> Request:
-    """Returns an FCALL line with the library's code in place of the name, and with the name and the flags appended. The letter
-    case of the name matters only between functions that differ in nothing else.
+    """Rewrites an FCALL line so that it carries the function's code: the library's code replaces the function's name, and the
+    name and the function's flags are appended.
+
+    The name may differ in letter case if only one function then matches. Raises CommandError if the function is not found.
     """
     found = []
     wanted = line[1].lower()

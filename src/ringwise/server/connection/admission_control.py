@@ -261,8 +261,10 @@ class AdmissionControl:
                 applicant.admit()
 
     def _next_of(self, kind: str) -> Applicant | None:
-        """Returns the next waiting applicant of this kind that may get a permit, or None. The keys take turns. The oldest
-        request of a key goes first, but mostly the newest while clients are giving up.
+        """Returns the next waiting applicant with this kind of command that may get a permit, or None.
+
+        The keys are served round-robin, and the oldest request of a key goes first. While clients are giving up, the newest
+        request usually goes first instead.
         """
         if kind not in self._queues or not self._has_room(kind):
             return None
@@ -339,8 +341,9 @@ class AdmissionControl:
             self._adjust_later()
 
     def _resize(self) -> None:
-        """Lowers the permits while most holders are late, and raises them while they are scarce and holders finish in time.
-        Holders that never finish do not lower the number, because they wait for something that other requests may not need.
+        """Adjusts the number of permits. It falls while most holders are late, and rises while permits are scarce and holders
+        finish in time. Holders that never finish do not lower it, because they wait for something that other requests may not
+        need.
         """
         is_busy = self.is_busy
         taken = len(self.holders)
@@ -363,7 +366,9 @@ class AdmissionControl:
         self._timely_ends = self._late_ends = 0
 
     def _permits_beside_busiest_key(self) -> int:
-        """Returns a lower bound for the permits, which leaves room for two requests beside the holders on the busiest key."""
+        """Returns a lower bound for the number of permits, so that two requests on other keys can still begin while the
+        busiest key keeps its holders.
+        """
         return min(self.permits, 2 * max(self._on_key.values(), default=0) + 3)
 
 

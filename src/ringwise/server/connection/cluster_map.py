@@ -30,7 +30,7 @@ Range = tuple[int, int, PreferenceList]
 
 
 def view_of(node: Node) -> object:
-    """Returns all that the map depends on. A cached map is valid while this stays equal."""
+    """Returns the epoch and the liveness of each member. A cached map is valid while this value stays equal."""
     state = node.liveness.state
     return node.topology.epoch, [(is_up(node, member), state(member)) for member in node.topology.members]
 

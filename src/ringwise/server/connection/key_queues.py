@@ -40,7 +40,7 @@ class QueuedWrite(Struct, eq=False):
 
 
 def keys_to_queue(client: Client, table: CommandTable, line: Request) -> list[bytes]:
-    """Returns the distinct keys of a write, or an empty list for a command that cannot wait in their queues."""
+    """Returns the keys in whose queues a write would wait, or an empty list if the command cannot be queued by key."""
     (command, line) = table.innermost(line)
     bucket = client.node.bucket
     if command is None or not command.role or bucket.grouped:
@@ -62,7 +62,9 @@ class KeyQueues(dict[bytes, deque[QueuedWrite]]):
             self.setdefault(key, deque()).append(write)
 
     def go_on(self, client: Client, table: CommandTable) -> None:
-        """Starts each queued write whose wave has come, which heads all its queues, and follows no unfinished SET or update."""
+        """Starts the queued writes that need wait no longer. Such a write is first in the queue of each of its keys, its wave
+        is due, and none of its keys has an unfinished SET or update.
+        """
         for queue in [*self.values()]:
             while queue and self._may_start(queue[0], client.order):
                 self._start(client, table, queue)

@@ -106,7 +106,9 @@ class Patience:
             self.is_waiting = False
 
     def note_refusal(self, began_ms: float) -> None:
-        """Notes that writes from `began_ms` were refused without a reply, and are to begin again unless they are abandoned."""
+        """Checks whether the client has left, before refused writes are tried again. The writes began at `began_ms`, and the
+        client has not been told of the refusal.
+        """
         if self.has_given_up(began_ms):
             self._leave_if(SHUT)
 
@@ -150,8 +152,8 @@ class Patience:
         return is_near and self._seen_open_ms < now.pause_ended_ms
 
     def _stale_end(self) -> int:
-        """Returns whether the client's end of the socket is OPEN, SHUT or RESET. It counts as OPEN while the waiting commands
-        have only just arrived, or if the client wants no replies.
+        """Returns the state of the client's end of the socket: OPEN, SHUT or RESET. It returns OPEN without looking if the
+        waiting commands have only just arrived, or if the client has turned replies off.
         """
         return OPEN if self._now.now_ms < self.fresh_until_ms or self._wants_no_replies else self._client_end()
 

@@ -444,7 +444,9 @@ class Pipeline:
         return self._client.order.follows_update(command, line)
 
     def queue_behind_update(self) -> bool:
-        """Moves the first write of the backlog to the queues of its keys if it waits only for them, and says whether it did."""
+        """Moves the first command of the backlog to the queues of its keys, so that later commands can pass it, and returns
+        whether it did. The command has to be a write that waits only for earlier writes of these keys.
+        """
         client = self._client
         line = self._backlog[0]
         is_in_special_mode = self._replies.muted or client.subscriber.topics or client.multi.queue is not None

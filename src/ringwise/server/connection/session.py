@@ -42,7 +42,9 @@ BLOCKED_BYTES_MAX = 64 * 1024
 
 
 def _awaits_only_exec(replies: list[bytes | None]) -> bool:
-    """Returns whether these slots are one transaction with only EXEC unanswered. Its replies then leave in one write."""
+    """Returns whether these reply slots are exactly a MULTI, its queued commands and an unanswered EXEC. The replies of such
+    a transaction are held back, so that they leave in one write.
+    """
     return len(replies) > 2 and replies[1] is QUEUED and replies == [OK, *[QUEUED] * (len(replies) - 2), None]
 
 
@@ -310,8 +312,11 @@ class Session:
             self._window.count(before - len(backlog))
 
     def _update_reading(self) -> None:
-        """Reads the socket while the backlog is empty, and a little beyond that to notice a client that leaves. Once the backlog
-        is empty, this also ends a connection whose input could not be parsed, or whose last commands were refused.
+        """Turns the reading of the socket on or off. It is on while the backlog is empty, and during some waits, to notice a
+        client that leaves.
+
+        Once the backlog is empty, this also ends a connection whose input could not be parsed, or whose last commands were
+        refused.
         """
         backlog = self._backlog
         problem = self._parser.error

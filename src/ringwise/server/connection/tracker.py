@@ -63,7 +63,7 @@ class Tracker:
         self.is_asked = is_asked
 
     def before_multi(self) -> None:
-        """Remembers whether CLIENT CACHING came just before MULTI. Its effect ends even if the transaction never runs."""
+        """Remembers for EXEC whether CLIENT CACHING came just before MULTI, since it then applies to the whole transaction."""
         self._is_asked_for_multi = self.is_asked
 
     def before_exec(self, commands: Sequence[tuple[Node, Row, Request]]) -> None:

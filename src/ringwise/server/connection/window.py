@@ -58,7 +58,9 @@ class Window:
         self.reads_max = READS_MIN
 
     def fit(self, flushed: bytes, unanswered: int, has_large_replies: bool) -> None:
-        """Adjusts the limits after a flush: to the size of the replies, and at the end of a round to the time that it took."""
+        """Adjusts `size` and `reads_max` after replies were written to the socket. Large replies shrink the window, and so
+        does a slow round. A quick round widens it, and small replies allow more reads.
+        """
         are_small = 0 < 4 * len(flushed) <= FLUSH_BYTES_HIGH and not has_large_replies
         if self._lacks_reads and are_small and flushed[:1] != b"-":  # An error says nothing about the size of a value.
             self.reads_max = min(4 * self.reads_max, 4 * WINDOW_MAX)

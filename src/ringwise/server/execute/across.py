@@ -98,10 +98,10 @@ class _Member:
         self.task.lines = step.lines if step.copies else []
 
     def _add_wide(self, line: Request) -> None:
-        """Adds the keys of a script, or of a command on several groups, to those that the step names and writes.
+        """Adds the keys of a script, or of a command on several groups, to the step's `named` and `written` keys.
 
-        A script is expected to write the keys that it wrote in earlier calls. A large copy names no written key, so that
-        other steps can pass it.
+        A script is expected to write the keys that it wrote in earlier calls. A step that makes a large copy adds no written
+        key, so that it does not hold up other steps.
         """
         command, line = self.view.call.table.innermost(line)
         if command is None:
@@ -374,8 +374,10 @@ class _Transaction:
     # -- a run
 
     def _run(self, view: AcrossView) -> list[Result]:
-        """Runs the commands of all members, and returns their results. The run may have seen a state that never existed. So a
-        refusal, such as a limit that a command has met, is raised only after the participants have checked what was read.
+        """Runs the commands of all steps in the batch, and returns their results.
+
+        The commands may have read an inconsistent state. So if one fails, as at a limit, the participants first validate the
+        reads, and only then is the failure raised.
         """
         try:
             with self._node.scripts.across_groups if self._members[0].scripts else nullcontext():
@@ -434,7 +436,9 @@ class _Transaction:
             raise Rerun
 
     def _check_replies(self, results: list[Result]) -> None:
-        """Raises a Failure if a command has met a limit. The replies of other nodes are known only after the prepare."""
+        """Raises a Failure if a reply says that its command has exceeded a limit, or if a step's replies are too long
+        together. It is called after the prepare, which brings the replies of other nodes.
+        """
         for member, result in zip(self._members, results, strict=True):
             try:
                 check_limits(result.replies)
@@ -459,9 +463,11 @@ class _Transaction:
         return listing
 
     def _check_listings(self, used: UsedGroups) -> None:
-        """Raises Rerun if another step may have created or removed a matching key since the scan of a pattern. The owners report
-        each matching key that an agreed step has changed, including those that this step has written. A reported key passes only
-        if this run has seen it exist exactly when the scan did.
+        """Raises Rerun if a script's listing of keys may be stale, because another step has created or removed a matching
+        key.
+
+        The owners report the matching keys that have changed since the scan. For each of these, the transaction must have
+        read the key, and must agree with the scan on whether it exists.
         """
         has_phantoms = False
         for pattern, listing in self._listings.items():

@@ -1,7 +1,8 @@
 """What the commands of a step across groups see at its coordinator (R17).
 
-A command on one group is an item of that group (used_groups.py). One on several groups runs here, and each of its reads and
-operations is an item. The step waits for their replies, also within a script.
+A *run* is one execution of the transaction's commands, which may have to be repeated. An *item* is a piece of work for the
+participant of one group (used_groups.py). A command on one group is one item. A command on several groups runs here, and each of
+its reads and operations is an item. The step waits for their replies, also within a script.
 """
 
 from __future__ import annotations
@@ -128,8 +129,8 @@ class AcrossView(GroupView, kw_only=True):
         return reply
 
     def _note_call(self, function: Function, line: Request) -> None:
-        """Notes a command that a script calls, to find out whether the script makes its key linearizable. It does so if it
-        has a condition on that key, and uses no other key (V10).
+        """Notes a command that a script calls, to find out whether the script has to make its key linearizable. That is so if
+        the script uses only one key, and runs a conditional command on it (V10).
         """
         if (keys := self.table.keys_of(line)) and {*keys} != {self._only_key}:
             self._only_key = None
@@ -148,7 +149,9 @@ class AcrossView(GroupView, kw_only=True):
             self._in_reach = {name}
 
     def begin_script(self) -> AbstractContextManager[None]:
-        """Resets the state of a script. Returns a context that does nothing, because the transaction may use Lua already."""
+        """Resets the view's state for the next script. Returns a context manager that does nothing, because the whole
+        transaction already holds the semaphore that limits running scripts.
+        """
         self.time = None
         self.pending_bytes = 0
         return nullcontext()
@@ -266,9 +269,10 @@ class AcrossView(GroupView, kw_only=True):
         raise Aborted(Busy(NOT_STAGED))
 
     def stage(self, unstaged: Unstaged) -> None:
-        """Builds a large copy at the owners of its target, and waits until it is there. For the first copy, the attempt gives up
-        its locks, so that other steps can pass, and then runs again. If those steps have changed the source, the source stays
-        locked during the next copy.
+        """Builds a large copy at the owners of its target, and waits until they have it.
+
+        On the first try, the attempt releases its locks so that other steps can run meanwhile, and the transaction then runs
+        again. If the source has changed by then, it is copied once more, and stays locked this time.
         """
         began_ms = self.node.now.now_ms
         if lets_go := unstaged.is_first and self.attempt.has_lock:

@@ -79,8 +79,9 @@ class _Try(Call):
         return True
 
     def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
-        """Takes over a pop that too few owners have acknowledged, and returns whether it did, which is only at sloppy levels.
-        It then calls `deliver` once enough owners have the change.
+        """Keeps the client waiting, instead of failing, when too few owners have acknowledged a pop. It calls `deliver` once
+        enough owners have the change. Returns False and does nothing unless the command takes members and its level is
+        sloppy.
         """
         if is_held := self.batch.takes and self.level.sloppy:
             self._confirm([key for key in self.batch.keys if self._is_owner(key)], deliver)
@@ -235,7 +236,9 @@ class Blocked(ReplySink):
             self.end()
 
     def end(self, reply: bytes = b"") -> None:
-        """Ends the wait, and answers with `reply`, or by default with null. What a running try finds takes precedence."""
+        """Ends the wait, and answers with `reply`, or by default with null. If a try is under way and finds something, the
+        client gets that result instead.
+        """
         self._last_reply = reply or NULL_ARRAY[self.client.protocol]
         if not self.is_trying:
             self._answer(self._last_reply)

@@ -72,8 +72,10 @@ class Function:
         return self.conditional_if(*values) or self.decides_if(*values)
 
     def as_shared(self, view: View) -> Request | None:
-        """Returns the line by which the command shares a step with its neighbours in a pipeline (shared_step.py). Returns
-        None if the command alone would not be one step at its client's level. Raises a Failure if the line cannot be parsed.
+        """Returns the command line to run when this command shares a step with its neighbours in a pipeline (shared_step.py).
+
+        Returns None if the command cannot share one, because even alone it would not be a single step at its client's level.
+        Raises a Failure if the line cannot be parsed.
         """
         return None
 

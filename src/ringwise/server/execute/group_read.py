@@ -69,7 +69,9 @@ class _Reader(Struct, Sink, eq=False):
         return self.began_ms < life.ends_ms <= self.node.now.wall_ms
 
     def failed(self, index: int, error: Failure) -> None:
-        """Repeats the read once after an unknown outcome, which concerns only the writes that have shared its lease."""
+        """Passes a failure on to `sink`, but repeats the read once if the outcome is unknown. A read changes nothing, so that
+        doubt concerns only writes that ran under the same lease.
+        """
         if is_refusal(error):
             self.sink.failed(index, error)
         elif self.may_repeat:

@@ -164,7 +164,7 @@ class GroupView(View):
         return record
 
     def fetch(self, keys: Sequence[bytes]) -> None:
-        """Touches all these keys, so that one read from the owners brings them all, however early the command ends."""
+        """Marks all these keys as used by the step, so that one request to the owners loads all their records."""
         for key in keys:
             self.read(key)
 
@@ -220,10 +220,14 @@ class GroupView(View):
         return self.working_copies.keys()
 
     def note_time(self) -> None:
-        """Does nothing, because the lease has made this step's time later than that of all earlier steps on the group."""
+        """Is told that a script has called TIME, and does nothing. The lease has already made this step's time later than
+        that of all earlier steps on the group.
+        """
 
     def begin_script(self) -> AbstractContextManager[None]:
-        """Resets the state of a script, and returns the context within which the next one may take a Lua state."""
+        """Resets the view's state for the next script. Returns the semaphore that limits how many scripts run at once, which
+        the script has to hold while it runs.
+        """
         if self.time or self.pending_bytes:
             self.time = None
             self.pending_bytes = 0
@@ -260,14 +264,16 @@ class GroupStep(WideStep):
     def needs_majority(self) -> bool:
         """Returns whether the step needs a majority, because its changes could not merge with concurrent ones.
 
-        Scripts do not count, because their level is raised instead. Very many lines are not parsed: their sender has set
-        `is_whole`.
+        Scripts are ignored here, because their consistency level is raised instead. For a task with very many lines, the
+        sender has worked out the answer, and put it into `task.is_whole`.
         """
         task = self.task
         return task.is_whole or (len(task.lines) <= PARSED_LINES_MAX and self._has_deciding_line(counts_scripts=False))
 
     def _has_deciding_line(self, counts_scripts: bool) -> bool:
-        """Returns whether the task has a deciding command (R12). Beyond PARSED_LINES_MAX lines, any that may decide counts."""
+        """Returns whether the task has a deciding command (R12), or with `counts_scripts` a script that may write. With more
+        than PARSED_LINES_MAX lines, arguments are not parsed, and a command counts if some arguments would make it deciding.
+        """
         # hot path
         task = self.task
         lines = task.lines
@@ -369,9 +375,10 @@ class GroupStep(WideStep):
         return self._ticket
 
     def _ask_for_agreement(self, working_copies: WorkingCopies, savepoint: int) -> None:
-        """Handles a step that has checked a condition without a majority's agreement. Raises NeedsSync if the step has to run
-        again, and make its key linearizable. A script or a transaction on several keys passes, unless a fallback node has
-        answered.
+        """Decides whether a step may stand although it has checked a condition, such as NX, without a majority's agreement.
+
+        Raises NeedsSync if the step has to run again and make its key linearizable, and NoStep if pipelined commands have to
+        run one by one. A script or a transaction on several keys may stand, unless a fallback node has answered.
         """
         if self.task.is_pipeline:
             raise NoStep("each condition has to be agreed by itself")

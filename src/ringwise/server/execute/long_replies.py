@@ -4,7 +4,8 @@
                                  ─▶ for another node        the same, by a ticket (core/peers/kept_replies.py)
                                  ─▶ in a MULTI or a script  it is joined, up to REPLY_BYTES_MAX
 
-The pieces are of the state that the command has read, which never changes (S10).
+A *ticket* is sent in place of a reply, and lets the client's node fetch the pieces. The pieces show the state that the command
+has read, which never changes (S10).
 """
 
 from __future__ import annotations
@@ -99,7 +100,9 @@ def within_limit[S: (bytes, bytes | None)](strings: Iterable[S], uncounted_bytes
 
 
 def most_members(size: int, count: int) -> int | None:
-    """Returns how many of `count` members with `size` bytes in all fit into a whole reply, or None if all of them fit."""
+    """Estimates how many members of a collection fit into `REPLY_BYTES_MAX`, given its `size` in bytes and its `count` of
+    members. Returns None if all of them fit.
+    """
     return None if size <= REPLY_BYTES_MAX else max(1, count * REPLY_BYTES_MAX // size)
 
 

@@ -58,7 +58,9 @@ def integer(*trouble_and_limits: Any) -> Convert:
 
 
 def in_range(trouble: str, least: int, most: float = inf) -> Convert:
-    """Returns a converter with the error `trouble` for a number out of range, and the usual one for any other word."""
+    """Returns a converter that accepts an integer from `least` to `most`. An integer outside that range gets the error text
+    `trouble`, and a word that is no integer gets Redis's usual error.
+    """
 
     def convert(_view: object, text: bytes) -> int:
         if not least <= (number := integer_of(text)) <= most:
@@ -114,14 +116,16 @@ class Late[T]:
 
 
 class OneOf:
-    """Marks a field that one of several exclusive words sets. A meaning that is a function converts the next word."""
+    """Marks a field of `Options` that is set by one of several exclusive words, such as NX or XX. Each keyword maps a word to
+    the field's value, its *meaning*. If the meaning is a function, it computes the value from the next word of the line.
+    """
 
     def __init__(self, **meanings: object) -> None:
         self.meanings = meanings
 
 
 class AnyOf(OneOf):
-    """Marks a field of `Options` that is set by several words, which may be combined. Their meanings are bits."""
+    """Marks a field of `Options` whose words may be combined. Each word stands for a bit, and the field gets their OR."""
 
 
 def followed(meaning: object) -> Convert:
@@ -173,7 +177,9 @@ class Options:
 
     @classmethod
     def read(cls, view: View | Call, values: list[Any], at: int, is_last: bool = True) -> None:
-        """Replaces the options from `values[at]` on with an instance. Unless `is_last`, they end at the first unknown word."""
+        """Parses the option words from `values[at]` on, and replaces them in `values` with one instance of this class. An
+        unknown word is an error if `is_last`, and otherwise ends the options.
+        """
         # hot path
         options = cls()
         end = at

@@ -1,4 +1,7 @@
-"""Runs the items of a transaction across groups (R17), at their leaseholder or on copies (core/transactions/orders.py)."""
+"""Runs the items of a transaction across groups (R17), at their leaseholder or on copies (core/transactions/orders.py).
+
+An *item* is a command, a read or an operation on the keys of one group.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """A read of one large collection, which runs at an owner because the node of its client lacks that (V4).
 
 core/replication/reads/at_owner.py finds the owner. A query is a command line, or names a function with `@query`, for a plan that
-needs something that no command returns. Its outcome is one byte that tells whether the key exists, and the reply or its ticket.
+needs something that no command returns. Its outcome is one byte that tells whether the key exists, and the reply. A long reply is
+replaced by a *ticket*, with which the client's node fetches the pieces (long_replies.py).
 """
 
 from __future__ import annotations

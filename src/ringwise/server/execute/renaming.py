@@ -70,8 +70,10 @@ class Renaming(NamedTuple):
         return before.isdisjoint(now) and view.call.level.r != 1 and not view.sloppy
 
     def end(self, copied: bytes, unseen: bytes, has_all_gone: bool = False) -> None:
-        """Applies to the target the last changes of the source, which its deletion has found as the record `unseen`. The
-        target already has the record `copied`. Unless `has_all_gone`, only changes that take something away are applied.
+        """Applies to the target the changes that the source got between its copy and its deletion.
+
+        `copied` is the source's record that the target already has, and `unseen` is the record that the deletion found. Only
+        removals are applied, unless `has_all_gone` says that the deletion took the whole source.
         """
         last = self._in_worker(partial(versions.merge, copied, unseen))
         changes = changes_between(self.role, copied, last, self.view.wall_ms)

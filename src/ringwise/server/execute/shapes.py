@@ -190,7 +190,7 @@ def _count_miss(view: PlanView, key: bytes) -> None:
 
 
 def _send(call: Call, reply: bytes | Pieces) -> Value:
-    """Answers the call. A long reply is written by itself, because joining it with the others of its pipeline copies them all."""
+    """Answers the call. A long reply gets a socket write of its own, to avoid copying it into one buffer with other replies."""
     if isinstance(reply, Pieces) or len(reply) > JOINED_BYTES_MAX or reply[0] == _TICKET:
         LongReply(call, [reply]).send()
     else:
@@ -202,7 +202,9 @@ def _send(call: Call, reply: bytes | Pieces) -> Value:
 
 
 class Members(NamedTuple):
-    """Declares that a command ends with any number of members. Beyond the limits of a transaction, it runs in parts."""
+    """Declares that a command's last arguments are any number of members, as in SADD. If they are too many for one
+    transaction, the command runs as several steps.
+    """
 
     width: int = 1  # words of each
     first: Callable[..., int] = lambda _view, *_values: 2  # the position of the first one

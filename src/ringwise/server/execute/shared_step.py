@@ -151,7 +151,7 @@ class SharedStep(Sink):
 
 
 def shared_step(client: Client, table: CommandTable, requests: list[Request], start: int) -> SharedStep | None:
-    """Returns the step that the commands from `requests[start]` on can share, or None if fewer than two gain by it."""
+    """Returns one step for the commands from `requests[start]` on, or None unless at least two can usefully share it."""
     # hot path
     node = client.node
     first = requests[start]

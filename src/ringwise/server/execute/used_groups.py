@@ -1,5 +1,8 @@
 """Takes the items of a transaction across groups to their participants (R17), and notes which groups they use.
 
+An *item* is a command, a read or an operation on the keys of one group. A *run* is one execution of the transaction's commands,
+which may have to be repeated. Where an item is executed depends on its group:
+
     this node holds the group    the item runs at once, in the participant
     it has a copy of the keys    the item runs on that. If the group is written, its leaseholder repeats its items later
     otherwise                    the item runs at the leaseholder: at once if its reply is needed, and else with the first phase
@@ -72,7 +75,7 @@ class Rerun(Busy):
 
 
 class Diverged(Rerun):
-    """An item has given another reply at its leaseholder, because that reply depends on the node."""
+    """The transaction has to run again, because an item's reply at the leaseholder differs from its reply on local copies."""
 
 
 class _Unsent(Struct, gc=False):
@@ -93,7 +96,9 @@ class _Distant(Struct, eq=False):
 
 
 class UsedGroups:
-    """Routes the items of one run. Its methods wait, and raise a Failure if the run has to be abandoned."""
+    """Routes the items of one run to their groups, and records which groups and keys the run uses. Its methods may wait for
+    other nodes, and raise a Failure if the run has to be abandoned.
+    """
 
     def __init__(self, view: PlanView, attempt: Attempt, writes_on_copies: bool, mirrors: dict[bytes, bytes]) -> None:
         """Begins a run of the attempt. `mirrors` has this node's copies of large collections from earlier runs, by key, and
@@ -139,7 +144,11 @@ class UsedGroups:
                 records[key] = indexed_if_large(record)
 
     def place_of(self, keys: Sequence[bytes], writes: bool) -> ItemView | _Distant:
-        """Notes that the run uses these keys of one group, and returns where their items run. It may raise OverLimit."""
+        """Records that the transaction uses these keys of one group, and returns the object that takes the group's items.
+
+        If this node is the leaseholder, that is an `ItemView`, which executes items at once. Otherwise it is a `_Distant`,
+        which collects them for the leaseholder. Raises OverLimit if the transaction uses too many groups.
+        """
         # hot path
         key = keys[0]
         groups = self.groups
@@ -198,7 +207,9 @@ class UsedGroups:
                 self.send_later(place, item, self._unheard)
 
     def send_later(self, group: _Distant, item: Item, replies: list[bytes]) -> None:
-        """Queues an item, and appends a placeholder to `replies`, which its reply replaces by the end of the prepare."""
+        """Queues an item for the group's leaseholder, and appends a placeholder to `replies`. The item's reply replaces the
+        placeholder by the end of the prepare phase.
+        """
         # hot path
         group.is_on_copies = False
         group.unsent.append(_Unsent(item, 0, replies, len(replies)))
@@ -218,7 +229,9 @@ class UsedGroups:
         return group.is_on_copies and None not in map(self.copies.records.get, keys)
 
     def read(self, keys: Sequence[bytes], is_whole: bool) -> dict[bytes, bytes]:
-        """Returns records with the run's changes. Unless `is_whole`, a large collection at another node comes as an outline."""
+        """Returns the records of these keys, including the transaction's changes so far. Unless `is_whole`, a large
+        collection at another node comes as an outline.
+        """
         self.prefetch(keys)
         found = {}
         asked = []
@@ -241,8 +254,9 @@ class UsedGroups:
     def _whole(self, key: bytes, outline: bytes) -> bytes:
         """Returns the whole record of a large collection of which the leaseholder has sent only this outline.
 
-        It reads or updates a local copy (V4). If that copy differs from the outline, it raises Conflict, or asks the
-        leaseholder for the record, as it must after the run has changed the collection.
+        It uses a copy from an earlier run, or from a quorum read (V4). If that copy does not match the outline, it raises
+        Conflict. But if the transaction has changed the collection, or the leaseholder repairs stale copies in this attempt,
+        it asks the leaseholder for the record.
         """
         began_ms = self._node.now.now_ms
         record = self._mirror_after_changes(key)
@@ -283,7 +297,9 @@ class UsedGroups:
         return self._attempt.ask(orders)
 
     def _orders(self, groups: Collection[_Distant], is_last: bool = False) -> Orders:
-        """Returns a request for each leaseholder with the unsent items of its groups. With `is_last`, it names all used keys."""
+        """Returns a request for each leaseholder, with the unsent items of its groups. With `is_last`, a request names all
+        the keys that were used in these groups, and otherwise one key of each group.
+        """
         # hot path
         orders = defaultdict[NodeId, Order](Order)
         for group in paced_if_many(groups):
@@ -329,7 +345,7 @@ class UsedGroups:
         return dict.fromkeys([*own, *[key for group in self._distant.values() for key in group.keys]])
 
     def found_keys(self) -> set[bytes]:
-        """Returns the keys whose records the run has got. This node's clock has passed the time of their last steps."""
+        """Returns the keys whose records this node has loaded for the run. Its clock is already later than their last steps."""
         return {*self.copies.records, *(self._attempt.own.copies.rows if self._attempt.own else ())}
 
     def has_existed(self, key: bytes) -> bool | None:

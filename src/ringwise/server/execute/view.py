@@ -125,7 +125,9 @@ class View(Struct, eq=False):
         return error(failure.reply())
 
     def long_reply(self, reply: Pieces) -> bytes:
-        """Joins a reply's pieces, or in some views returns a ticket to fetch them. It may pause (B6), and raise OverLimit."""
+        """Returns a reply in pieces as one byte string. It may pause (B6), and raise OverLimit. Some subclasses keep the
+        pieces instead, and return a ticket with which the client's node fetches them.
+        """
         return joined(reply)
 
     # -- for plans
@@ -142,7 +144,9 @@ class View(Struct, eq=False):
         raise NotImplementedError
 
     def at_length[*Ts, T](self, work: Callable[[*Ts], T], *arguments: *Ts) -> T:
-        """Calls `work` so that it can pause for other clients (B6), or wait for a page (B4), if the command has a fiber."""
+        """Calls `work`, which may take long, and returns its result. If the command runs on a fiber, `work` may pause for
+        other clients (B6), or wait for a page (B4).
+        """
         return self.node.slices.run(work, *arguments) if type(current()) is Fiber else work(*arguments)
 
     def pause(self) -> None:
@@ -150,11 +154,15 @@ class View(Struct, eq=False):
         pause()
 
     def stage(self, unstaged: Unstaged) -> None:
-        """Has the owners build a large copy (V11). A step on one group raises `unstaged`, which its leaseholder handles."""
+        """Has the owners build the large copy that `unstaged` describes (V11). This base method raises `unstaged` as an
+        exception, and the step's leaseholder then has the copy built.
+        """
         raise unstaged
 
     def exclude(self, key: bytes, lasts: bool = False) -> None:
-        """Takes a key's mutex until the command ends; unless `lasts`, for a request timeout at most. Steps need no mutex."""
+        """Takes a key's mutex, and holds it until the command ends, but without `lasts` for a request timeout at most. This
+        base method does nothing, because a step is isolated already.
+        """
 
     def insist(self) -> None:
         """Lets the rest of a move run even if its client gives up (R22), because its first half has been written."""

@@ -51,8 +51,8 @@ def check_headers(request: Request, route: Route, wall_ms: int) -> None:
 
 
 def _is_for_caches(name: str, value: str, wall_ms: int) -> bool:
-    """Returns whether a header only keeps caches away, for which some clients add it to every request. A write must ignore
-    If-Modified-Since (RFC 9110, 13.1.3). An Expires of 0, -1 or a past date asks for no time to live.
+    """Returns whether a header only concerns HTTP caches, and so can be ignored. Some clients add such headers to every
+    request. They are If-Modified-Since (RFC 9110, 13.1.3), and an Expires of 0, -1 or a past date.
     """
     if name != "expires":
         return name == "if-modified-since"
@@ -62,7 +62,7 @@ def _is_for_caches(name: str, value: str, wall_ms: int) -> bool:
 
 
 def has_conditions(request: Request) -> bool:
-    """Returns whether a write has If-Match or If-None-Match. Raises Refusal if one is malformed, since no key meets it."""
+    """Returns whether a write has If-Match or If-None-Match. Raises Refusal (412) if one of these headers is malformed."""
     names = [name for name in (IF_MATCH, IF_NONE_MATCH) if name in request.headers]
     for name in names:
         if not _LIST.fullmatch(request.header(name)):

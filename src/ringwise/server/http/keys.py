@@ -155,7 +155,9 @@ def _tag(sibling: Sibling) -> str:
 
 
 def _raw(sibling: Sibling, request: Request, headers: dict[str, str], wall_ms: int, *, forced: bool) -> Answer:
-    """Returns the value itself as the body. Unless `forced`, it raises Refusal (406) if the client does not accept its type."""
+    """Returns an answer whose body is the stored bytes of a version, without JSON around them. Unless `forced`, it raises
+    Refusal (406) if the client does not accept their content type.
+    """
     kind = sibling.content_type or OCTETS
     accept = request.header("Accept")
     if not (forced or accepts(accept, kind) or accepts(accept, OCTETS)):

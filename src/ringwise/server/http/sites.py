@@ -44,7 +44,7 @@ class Sites:
 
 @lru_cache(maxsize=64)
 def _name_and_address(site: str) -> tuple[str, IPv4Address | IPv6Address | None]:
-    """Returns the host of HOST[:PORT] as a name, which is empty if it is malformed, and as an IP address if it is one."""
+    """Parses HOST[:PORT] into the host as text ("" if malformed), and the host as an IP address (None if it is a name)."""
     name = ""
     try:
         name = (urlsplit(f"//{site}").hostname or "").removesuffix(".")

@@ -20,7 +20,9 @@ class InfoCache:
         self._full_at_ms = 0.0  # when the bucket has all its tokens again
 
     def get(self, variant: Hashable, now_ms: float) -> str | None:
-        """Returns a recent reply if the token bucket is empty, and else None."""
+        """Returns a cached reply if there is a recent one, and INFO comes so often that the token bucket is empty. Otherwise
+        it returns None, and the caller makes a new reply.
+        """
         made_ms, text = self._replies.get(variant, (0.0, None))
         has_token = self._full_at_ms - now_ms <= (BURST - 1) * REFILL_MS
         return None if has_token or now_ms >= made_ms + REFILL_MS else text

@@ -77,7 +77,9 @@ def _is_level(word: bytes) -> bool:
 
 
 def _safe_arguments(name: str, words: Request) -> Iterator[bytes]:
-    """Yields the arguments that may be shown. Words behind an unknown one may be the rest of a password with spaces."""
+    """Yields the arguments that logs may show of a command that can carry a password, such as ACL SETUSER. The words behind
+    an unrecognised word are withheld, because they may be the rest of a password with spaces.
+    """
     match name, words:
         case "acl|setuser", [user, *rules]:
             yield redacted(user)

@@ -61,7 +61,9 @@ class Errors:
             self.failed[self._bounded(words[0]) if is_command_name(words[0]) else OTHER] += 1
 
     def _bounded(self, name: str) -> str:
-        """Returns the name under which a command is counted. An unknown name becomes OTHER if malformed or beyond NAMES_MAX."""
+        """Returns the name under which a command's errors are counted. That is OTHER for an unknown name that is malformed,
+        or that appears after NAMES_MAX other unknown names.
+        """
         if name not in GROUPS and name not in self._names:
             if len(self._names) >= NAMES_MAX or not _NAME.fullmatch(name):
                 return OTHER

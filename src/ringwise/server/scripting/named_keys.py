@@ -32,7 +32,9 @@ _WITHOUT_KEYS = frozenset(("time", "publish", "spublish", "ping", "echo"))
 
 
 def uses_only_named_keys(table: CommandTable, text: bytes) -> bool:
-    """Returns True if valid Lua shows that it uses only the keys in KEYS, and False if it is too long or intricate to tell."""
+    """Returns True if the text of a valid script proves that it uses only the keys in KEYS. Returns False otherwise, also if
+    the text is too long or intricate to tell.
+    """
     # hot path
     return len(text) <= TEXT_BYTES_MAX and _has_the_form(table, text)
 
@@ -58,7 +60,9 @@ def _has_the_form(table: CommandTable, text: bytes) -> bool:
 
 
 def _shortened(found: re.Match[bytes]) -> bytes:
-    """Returns a space for a comment, and an empty string for a string that cannot be the name of a command."""
+    """Returns the replacement for a Lua comment or string literal that a regex has found. A comment becomes a space. A
+    literal is emptied, unless it could be the name of a command.
+    """
     if found[0].startswith(b"--"):
         return b" "
     return b"'%b'" % found[0][1:-1] if found[0][1:-1].isalnum() else b"''"

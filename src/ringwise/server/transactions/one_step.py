@@ -55,7 +55,9 @@ Known: TypeAlias = Mapping[int, bytes | Callable[[], bytes]]  # the replies so f
 
 
 class Cut(Exception):
-    """Says that the commands have to run in pieces. `reason` is empty if that loses nothing, as with one command on keys."""
+    """Says that a MULTI has to run in pieces (pieces.py) instead of as one step. `reason` tells why, and is empty if the
+    client loses no atomicity, as when only one command has keys.
+    """
 
     def __init__(self, reason: str) -> None:
         self.reason = reason
@@ -147,7 +149,9 @@ class OneStep:
         return True
 
     def _with_text(self, function: Function, line: Request) -> Request:
-        """Returns a script's call with its text, which may come from a SCRIPT LOAD of this MULTI that has not run yet."""
+        """Returns the command line of a script with the script's text in place of its digest. The text may come from an
+        earlier SCRIPT LOAD in this MULTI, which has not run yet.
+        """
         assert isinstance(function, ScriptFunction)
         if function.by_digest and (text := self._loaded.get(line[1].lower())) is not None:
             function = scripts.eval_
@@ -263,7 +267,9 @@ class OneStep:
         return not all(each.prefers_availability(self._call.client.level_in(each)) for each in selected)
 
     def _beyond_limit(self, failure: Failure) -> Exception:
-        """Returns what to raise for a transaction that is too large. Deletions may still go key by key (R23)."""
+        """Returns the exception for a transaction that is too large: Cut if it may run in pieces, and otherwise a Failure. A
+        MULTI that only deletes keys of several groups may usually run in pieces (R23).
+        """
         if not self._must_be_one:
             return Cut("a limit")
         if self._watch or self._call.node.bucket.rules.atomic:
@@ -322,7 +328,10 @@ class OneStep:
         return self._replies if result.fingerprints == watched else None
 
     def _cannot_merge(self) -> bool:
-        """Returns whether the commands together need a majority (R23). A read and a write of one key decide, as GETDEL does."""
+        """Returns whether the transaction needs a majority, because it could not merge with concurrent writes (R23). That is
+        so if it uses several keys or WATCH, or both reads and writes. If the commands are very many, it also looks for a
+        deciding one.
+        """
         if len(self._possible) > 1 or self._watch or (self._reads and self._writes):
             return True
         call = self._call
@@ -374,7 +383,9 @@ class OneStep:
 
 
 class _Needs:
-    """What the commands of a transaction declare, summed up."""
+    """What the commands of a transaction need together: their consistency level, the members that they name, and whether any
+    has a condition, begins with a read, or cannot be part of a step.
+    """
 
     is_conditional = reads = is_apart = False
 
@@ -425,7 +436,7 @@ def _reply_to_read(view: View, function: Function | None) -> bytes:
 
 
 def _finish(call: Call, result: Result, at: int) -> bytes:
-    """Publishes the messages that line number `at` of a stored step has left, and returns the reply to that line."""
+    """Publishes the messages that command number `at` of a committed step has queued, and returns that command's reply."""
     for line in result.later[at]:
         call.run_unheard(line)
     return result.replies[at]

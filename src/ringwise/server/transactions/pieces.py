@@ -153,7 +153,9 @@ class Stage:
         return True
 
     def _new_piece(self, at: int, names: set[bytes], is_script: bool) -> _Piece:
-        """Begins a piece behind the earlier ones on the groups `names`. A script follows all, because it may use any key."""
+        """Returns a new piece for the command at position `at`. It runs after the earlier pieces on the groups `names`. A
+        script's piece runs after all earlier pieces, because a script may use any key.
+        """
         earlier = [*filter(None, [self._open.pop(name, None) or self._closed.get(name) for name in names])]
         if is_script:
             self._place_keyless()

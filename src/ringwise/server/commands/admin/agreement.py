@@ -23,8 +23,10 @@ def tried_here(call: Call, change: Change) -> Document | None:
 
 
 def agree_once(call: Call, change: Change, part_of: Callable[[Document], object]) -> None:
-    """Has the members agree on a change of the topology document, and waits for them. `part_of` returns the part that it
-    changes. The agreement may be retried, so the change is skipped if that part already has the result of an earlier try.
+    """Has the members agree on a change of the topology document, and waits for them.
+
+    `part_of` picks the affected part from a document, such as its users. The agreement may be retried, so the change is
+    skipped if that part already equals the result of an earlier try.
     """
     made: list[object] = []
 

@@ -109,7 +109,9 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Value
 def _begin_restore(
     call: Call, name: str, saved: SavedBuckets, users: list[User], document: Document
 ) -> Document | None:
-    """Returns the topology document with which a restore begins. Refuses a restore that would be refused at its end."""
+    """Returns the topology document with which a restore begins. It also tries out the change that will end the restore, so
+    that a refusal comes before any data is written.
+    """
     changed = begin_restore(document, name, saved, call.node.config.members_expected)
     _end_restore(call, name, users, changed or document)
     return changed

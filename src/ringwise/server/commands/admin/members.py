@@ -217,7 +217,9 @@ def _outage(node: Node, document: Document, down: Collection[NodeId]) -> ReplyMa
 
 
 def _under_way(node: Node, document: Document) -> ReplyMap:
-    """Returns how many slots each member is copying now, and how many their new owners already have."""
+    """Returns the status fields on moving slots: how many slots each member is copying now, and how many have switched to
+    their new owners.
+    """
     arriving = Counter[str]()
     switched = 0
     for number, size in document.route_sizes.items() if document.table.routes else ():

@@ -409,7 +409,9 @@ def _bytes(name: str, size: int) -> dict[str, object]:
 
 
 def _keyspace(call: Call) -> dict[str, object]:
-    """Counts the keys of the whole cluster, or on the cluster port this node's share, because its clients add up the replies."""
+    """Returns the keyspace section of INFO, with the cluster's number of keys in each numbered bucket. On the cluster port,
+    each node reports an equal share, because those clients add up the replies of all nodes.
+    """
     document = call.node.topology.document
     buckets = call.node.keyspace.key_counts.buckets
     members = call.node.topology.members
@@ -462,7 +464,9 @@ def _hot_keys(call: Call) -> dict[str, object]:
 
 
 def _blocking_keys(call: Call) -> dict[str, int]:
-    """Counts the keys that blocked clients wait for, and those whose deletion would end a wait."""
+    """Returns two fields of INFO: how many keys blocked clients wait for, and how many of these would end a wait by being
+    deleted, as for XREADGROUP.
+    """
     awaited = {
         (each.node.bucket.number, key, is_for_group(role))
         for each in call.client.clients.sessions.values()

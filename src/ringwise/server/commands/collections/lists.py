@@ -136,8 +136,10 @@ def linsert(
 def _remove(
     view: View, key: bytes, left: bool, most: int, stretch: lists.Stretch | None, *equal: bytes, total: int = 0
 ) -> int:
-    """Removes elements from a stretch of a list, in several steps, until the stretch ends or `most` are removed in all. With
-    `equal`, it removes only elements with that value. Returns the number removed, plus the caller's earlier `total`.
+    """Removes list elements within `stretch`, a range of sort keys, in several steps, and returns the total removed.
+
+    The count begins at `total`, which the caller has removed before, and stops at `most`. With `equal`, only elements with
+    that value are removed.
     """
     while stretch is not None and total < most:
         at_once = min(CHANGED_AT_ONCE, most - total)

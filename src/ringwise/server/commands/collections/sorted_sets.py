@@ -42,7 +42,9 @@ class _AddOptions(Options):
 
 
 def _scored(view: View, key: Key, options: _AddOptions, *rest: Data) -> tuple[bytes, int | None, int, list[bytes]]:
-    """Parses ZADD into the key, the size limit (None with INCR), the conditions, and members and encoded scores in turn."""
+    """Parses ZADD into the key, the set's size limit (None with INCR), the conditions such as NX, and a flat list in which
+    each member is followed by its encoded score.
+    """
     conditions = options.conditions
     increments = options.incr
     if len(rest) % 2 or not rest:

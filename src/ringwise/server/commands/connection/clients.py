@@ -84,7 +84,9 @@ def _matches(wanted: Connections, client: Client) -> bool:
 
 
 def _ask_others(call: Call, wanted: Connections) -> tuple[list[ClientsReply], bool]:
-    """Asks the other members to act within the caller's rights, and returns their answers, and whether any is missing."""
+    """Asks the other members to list, kill or unblock the `wanted` connections, as far as the caller's rights allow. Returns
+    their answers, and whether an answer is missing.
+    """
     client = call.client
     wanted = replace(wanted, for_admin=client.login.is_admin and client.clients.is_admin_password is not None)
     if (user := client.login.visible_user) is not None:

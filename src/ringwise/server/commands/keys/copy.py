@@ -97,7 +97,9 @@ def move(view: View, key: Key, bucket: Annotated[Node, numbered_bucket]) -> Valu
 
 
 def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool) -> bool:
-    """Copies the fetched source, and then removes it. Returns False if the source is absent, or the target must stay."""
+    """Copies the source, which the caller has fetched, to the target, and then deletes the source. Returns False if the
+    source is absent, or if the target exists and `replaces` is False.
+    """
     record = view.read(source)
     to = bucket or view.node
     if (shown := view.visible(source)) is None:

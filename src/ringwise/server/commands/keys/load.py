@@ -45,10 +45,10 @@ WORDS_MAX = 4_000  # of a value: a few milliseconds
 
 @plan(apart_if=always)
 def rw_load(view: View, key: Key, context: bytes, kind: bytes, head: bytes, *words: Data) -> Value:
-    """Replaces a key by the value in `words`. With a `context`, the key must not have changed since the read that gave it.
+    """Runs RW.LOAD, which replaces a key by the value of type `kind` in `words`. With a `context`, the key must not have
+    changed since the read that returned that context.
 
-    For a collection, `head` is its expiry. For a string, whose siblings have expiries of their own, `head` is the context of
-    its RW.INCR sessions.
+    For a collection, `head` is the expiry. For a string, it is a causal context that says which RW.INCR calls have counted.
     """
     expected = _expected(view, key, context)
     if len(words) > WORDS_MAX:
@@ -90,9 +90,10 @@ def rw_merge(view: View, key: Key, *pieces: bytes) -> Value:
 
 @plan(reads=True, apart_if=always)
 def rw_place(view: View, source: Key, key: Key, context: bytes, expiry: bytes) -> Value:
-    """Replaces a key by the collection under `source`, and then deletes the source. Unlike RENAME, it relies on nobody writing to
-    the source. If `expiry` is the word STRING, the key becomes a string, and the source is a list with the arguments that follow
-    that word in RW.LOAD.
+    """Runs RW.PLACE, which replaces a key by the collection under `source`, and then deletes the source. Unlike RENAME, it
+    assumes that nobody writes to the source meanwhile.
+
+    If `expiry` is the word STRING, the key becomes a string. The source is then a list of the arguments for RW.LOAD … STRING.
     """
     assert isinstance(view, PlanView), "it is never part of a step"
     expected = _expected(view, key, context)

@@ -147,8 +147,10 @@ def _replace(working_copy: WorkingCopy, bytes_max: int, expiry_ms: int, role: st
 
 
 def decode_payload(view: View, payload: bytes) -> tuple[str, list[bytes]]:
-    """Returns the content type and the values for the operation `place`, which are none if all fields have expired. Raises
-    RdbError if the payload is malformed, and a Failure if it is too large, damaged or unsupported.
+    """Decodes the payload of a RESTORE into the content type and the values that `place` (core/operations/copy.py) stores.
+    There are no values if all fields of a hash have expired.
+
+    Raises RdbError if the payload is malformed, and a Failure if it is too large, damaged or unsupported.
     """
 
     def between_parts() -> None:
@@ -182,7 +184,9 @@ def _version_of(payload: bytes, end: int) -> int:
 
 
 def _checked(view: View, reader: Reader, members: Iterable[Member]) -> Iterator[Member]:
-    """Yields the members of a payload within the limits. Raises RdbError if there are none, or if further data follow."""
+    """Yields the decoded members of a payload, and raises a Failure if they exceed a size limit. Raises RdbError if there is
+    no member, or if further data follow the value.
+    """
     count = total = 0
     for count, member in enumerate(members, 1):
         if reader.skipped_bytes:
@@ -205,7 +209,9 @@ def _check_size(count: int, size: int) -> None:
 
 
 def _words(kind: str, members: Iterable[Member], wall_ms: int) -> list[bytes]:
-    """Converts members into the values for `place`. Expired fields are left out, and the expiries of the others come last."""
+    """Flattens decoded members into the list of values that `place` (core/operations/copy.py) stores. Expired hash fields are
+    left out. If other fields have expiries, one last value holds them all.
+    """
     if kind in ("string", "list"):
         return [word for (word,), _ in members]
     words: list[bytes] = []

@@ -137,7 +137,9 @@ def was_overtaken(context: Context | None, record: bytes) -> bool:
 
 
 def knows_all(write: Write, siblings: list[Sibling]) -> bool:
-    """Returns whether a writer knows all `siblings` that its write has left: there are none, or only its own value."""
+    """Returns whether a writer knows all `siblings` that the key has after its write. That is so if there are none, or if the
+    only sibling is the written value.
+    """
     return not siblings or (len(siblings) == 1 and not write.tombstone and siblings[0].value == write.value)
 
 

@@ -32,7 +32,9 @@ def check_shown(bucket: Bucket, record: bytes, wall_ms: int) -> bool:
 
 
 def is_of_large_collection(version: Sibling) -> bool:
-    """Returns whether a version stands for a whole large collection, which the artificial dot of an outline shows."""
+    """Returns whether a version is the placeholder that stands for a whole large collection in an outline. Such a version is
+    recognised by its artificial dot.
+    """
     return version.content_type in COLLECTION_TYPES and version.actor[:8] == version.actor[8:]
 
 

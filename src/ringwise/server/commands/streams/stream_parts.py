@@ -58,7 +58,9 @@ def bound_in(text: bytes, sequence: int = 0) -> Id:
 
 
 def _included(text: bytes, sequence: int, inward: int, side: str) -> Id:
-    """Returns the first or last ID that a range includes. A bound that begins with "(" is moved by `inward`, 1 or -1."""
+    """Parses one bound of a range, and returns the first or last ID that the range includes. For an exclusive bound, which
+    begins with "(", that is the next ID if `inward` is 1, and the previous ID if it is -1.
+    """
     if not text.startswith(b"("):
         return bound_in(text, sequence)
     if (id_ := shifted(id_in(text[1:], sequence), inward)) is None:

@@ -180,7 +180,9 @@ def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Val
 
 
 def _delivered(view: View, values: list[bytes]) -> Encoded | Pieces:
-    """Encodes the entries that XREADGROUP has delivered. In a step, the reply has no size limit, as they are pending by now."""
+    """Encodes the entries that XREADGROUP has delivered as an array reply. Inside a step, no size limit applies, because the
+    entries are already marked as pending for the consumer.
+    """
     entries = map(partial(entry_reply, view), values)
     if view.is_atomic:
         return Encoded(b"*%d\r\n" % len(values) + b"".join(paced(entries)))
@@ -239,10 +241,10 @@ def _is_long(options: _ReadOptions) -> bool:
 
 
 class _OfStreams(PlanFunction):
-    """The handler of XREAD and XREADGROUP, which can always be part of the step of a MULTI.
+    """The handler of XREAD and XREADGROUP. Unlike other plans, these can always be part of the step of a MULTI.
 
-    Sent alone, a command for which `apart_if` holds runs at its client's node, which remembers what `$` means and fetches the
-    pieces of a long reply.
+    Outside a MULTI, they run at the client's node if `apart_if` is true of their arguments. That node remembers which ID `$`
+    stands for, and fetches the pieces of a long reply.
     """
 
     def is_apart(self, view: View, values: Sequence[Any]) -> bool:

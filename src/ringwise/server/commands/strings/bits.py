@@ -121,7 +121,9 @@ def _searched(view: View, words: Sequence[bytes]) -> tuple[int, int | None, int]
 def bitpos(
     view: View, key: Key, bit: int, span: Late[Annotated[tuple[int, int | None, int], Rest(_searched)]]
 ) -> Value:
-    """Returns the position of the first `bit` in the range, or -1. If the range has no end, zeros follow the string."""
+    """Answers BITPOS with the position of the first bit in the range that equals `bit`, or -1 if there is none. If the client
+    gives no end and all bits are 1, a search for 0 returns the position just behind the string, as in Redis.
+    """
     if bit not in (0, 1):
         raise CommandError("ERR The bit argument must be 1 or 0.")
     if (value := text_at(view, key)) is None:
@@ -134,7 +136,9 @@ def bitpos(
 
 
 def _range(value: Text, first: int, last: int, unit: int) -> range:
-    """Returns the bits from unit `first` through unit `last`. Negative positions count from the end."""
+    """Returns the positions of the bits in `value` from index `first` through index `last`. An index counts bytes if `unit`
+    is 8, and bits if it is 1. A negative index counts from the end.
+    """
     size = 8 * len(value) // unit
     first, last = (max(0, each + size if each < 0 else each) for each in (first, last))
     return range(first * unit, min(size, last + 1) * unit)

@@ -47,7 +47,9 @@ def lcs(view: View, first: bytes, second: bytes, late: Late[_LcsOptions]) -> Val
 
 
 def _common_runs(a: bytes, b: bytes) -> list[tuple[int, int, int]]:
-    """Returns the runs of a longest common subsequence, the last first, each as its start in `a` and in `b`, and its length."""
+    """Finds a longest common subsequence of `a` and `b`, and returns its contiguous pieces from last to first. Each piece is
+    (start in `a`, start in `b`, length).
+    """
     columns = [0] * 256  # for each byte value, a bit mask of its positions in b
     for j, byte in enumerate(b):
         columns[byte] |= 1 << j

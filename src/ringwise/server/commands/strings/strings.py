@@ -49,7 +49,9 @@ class _SetOptions(Options):
 
 
 def _checked(view: View, key: Key, value: Data, options: _SetOptions) -> tuple[bytes, bytes, _SetOptions]:
-    """Checks the expiry of a conditional SET before the step, because an invalid one must not make its key linearizable."""
+    """Returns the arguments of SET unchanged, but raises a Failure if a conditional SET has an invalid expiry. This check
+    comes before the step, which would make the key linearizable.
+    """
     if options.condition and options.lifetime:
         expiry_of(view, *options.lifetime)
     return key, value, options
