@@ -11,7 +11,9 @@ from ringwise.core.local.long_steps import LongSteps
 
 
 class StepPause:
-    """Holds back this node's steps that write. An `attempt` is any object that stands for steps that write together."""
+    """Holds back this node's writing steps while a backup makes its snapshots. An `attempt` is any object that identifies
+    steps that write together.
+    """
 
     def __init__(self, long_steps: LongSteps) -> None:
         self._long_steps = long_steps

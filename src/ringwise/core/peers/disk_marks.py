@@ -105,7 +105,9 @@ class DiskMarks:
 
     @property
     def known(self) -> dict[NodeId, DiskMark]:
-        """Returns the last disk mark of each member. This node's own is NO_DISK_MARK until this process has begun a run."""
+        """Returns the last known disk mark of each member. This node's own is NO_DISK_MARK until it has saved one since its
+        start.
+        """
         return self._known | {self._peers.me: self._saved.last if self._witnesses else NO_DISK_MARK}
 
     @property

@@ -167,5 +167,7 @@ def shared_step(client: Client, table: CommandTable, requests: list[Request], st
 
 
 def _may_be_forwarded(node: Node) -> bool:
-    """Returns whether a step in a grouped bucket may be forwarded. It may then need a receipt, and hold back others (R19)."""
+    """Returns whether this node might have to forward a step of its grouped bucket, because it does not serve the bucket's
+    slot, or the bucket has key events. A forwarded step can need a receipt (R19), which delays the commands behind it.
+    """
     return node.bucket.has_events or node.id not in node.topology.serving[node.bucket.slots[0]]

@@ -334,9 +334,9 @@ class BackupReader:
     ) -> bytes:
         """Returns a key's record, merged from the nodes' `copies`, its `late` writes and its pending `changes`.
 
-        In a `memory` bucket, it returns b"" if a newer value may have been evicted (S7). That is so if a majority of the
-        owners in some data centre lacks the key, and no copy is newer than `mark`, the greatest stamp that the bucket has
-        evicted.
+        In a `memory` bucket, it returns b"" if a newer value may have been evicted (S7). That is so if no copy is
+        linearizable, a majority of the owners in some data centre lacks the key, and no copy is newer than `mark`, the
+        greatest stamp that the bucket has evicted.
         """
         topology = self._topology
         is_cached = is_memory_row(row_key) and all(map(is_evictable, copies.values()))
