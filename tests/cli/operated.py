@@ -123,7 +123,7 @@ class Operated(Site):
             isolate(self, self.snapshots[name])
             return
         self.snapshots[name] = self.stop(name, is_lost=True)
-        if self.members()[0].healer.can_refill():
+        if self.members()[0].maintenance.healer.can_refill():
             self.start_on_empty_disk(name)
 
     def _open(self, node):

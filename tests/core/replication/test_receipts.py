@@ -257,7 +257,7 @@ def test_no_receipt_is_collected_while_its_sender_may_repeat_the_step():
     for request in [*peers.unanswered(owner)]:
         peers.answered(owner, request.id)
     barrier = queue.node("d").maintenance.barrier
-    barrier._background, barrier._hints = (), SimpleNamespace(is_quiescent=True)  # These do not run in a scene.
+    barrier._background, barrier._hints = (), SimpleNamespace(is_quiescent_without=lambda _: True)  # not in a scene
     barrier.ask(lambda: quiescent.append(True))
     assert queue.command("heal") + queue.command("tick", str(TIMEOUT_MS)) == quiescent == []
     assert queue.command("tick", str(2 * TIMEOUT_MS)) == ["d< y"] and quiescent
