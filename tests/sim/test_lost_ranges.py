@@ -168,7 +168,7 @@ def test_a_node_whose_flushes_fail_is_unready_while_it_refuses_writes():
     day = Day(memtable_bytes=20_000)
     victim = day.machines[2]
     engine, readiness = victim.node.store._engine, victim.node.services.readiness
-    victim.node.store.conditions = victim.node.conditions  # as in a real process
+    victim.node.store._reporter._conditions = victim.node.conditions  # as in a real process
     engine.fail_flushes = True
     day.call(victim, "SET", "key", "value")
     assert "no space" in str(flush(day, victim))
