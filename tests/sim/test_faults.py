@@ -332,7 +332,9 @@ def cursor_one_too_far(patch: Patch) -> None:
 
     def next_name(self: ScanCoordinator, cursor: int) -> int:
         found: list[int] = []
-        self._store.names(self._buckets.home.prefix, cursor, ring.POSITIONS_END, 1, lambda _, upto: found.append(upto))
+        self._shared.store.names(
+            self._buckets.home.prefix, cursor, ring.POSITIONS_END, 1, lambda _, upto: found.append(upto)
+        )
         return found[0] if found and found[0] < ring.POSITIONS_END else cursor
 
     patch.setattr(ScanCoordinator, "_next_name", next_name, raising=False)

@@ -17,7 +17,7 @@ def test_nothing_is_lost_and_nothing_deleted_returns(seed):
 
 def only_the_own_copy_is_read(patch):
     def start(self, order, copies, why_stop, start=restorer.Restorer.start):
-        copies._order = own = structs.replace(order, keepers=[self._peers.me])
+        copies._order = own = structs.replace(order, keepers=[self._shared.peers.me])
         return start(self, own, copies, why_stop)
 
     patch.setattr(restorer.Restorer, "start", start)
