@@ -20,7 +20,7 @@ class IdleNode:
     has_large_records = False
     is_in_haste = False
     budget = property(lambda _: Budget())
-    now = SimpleNamespace(slowness=1.0, now_ms=0.0, closes_until_ms=0.0)
+    now = SimpleNamespace(slowness=1.0, now_ms=0.0, closes_until_ms=0.0, note_delay=lambda _delay_ms: None)
     timers = SimpleNamespace(due_ms=0.0)
 
     def advance(self, past_ms): ...

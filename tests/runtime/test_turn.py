@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from itertools import chain, repeat
+from itertools import chain, count, repeat
 from types import SimpleNamespace
 
 import pytest
@@ -11,6 +11,7 @@ from tests.runtime.helpers import until
 
 from ringwise.core.budget import SHARE, Budget
 from ringwise.core.timers import SOON
+from ringwise.core.turn_clock import DELAY_MS_PER_TIMEOUT, TurnClock
 from ringwise.runtime import turn as turns
 from ringwise.runtime.histogram import Histogram
 from ringwise.runtime.turn import SLICE_MS_MAX, SLICE_MS_MIN, Turn, extra_share, pause_s, slice_ms
@@ -23,6 +24,7 @@ class FakeNode:
         self.broken: set[str] = set()
         self.slices = 0
         self.budget = Budget()
+        self.now = TurnClock()
         self.timers = SimpleNamespace(due_ms=0.0)
 
     def _note(self, call: str) -> None:
@@ -88,10 +90,50 @@ def test_the_timers_sleep_until_they_have_a_cause(cause, monkeypatch):
         if cause == "a deadline":
             node.timers.due_ms = SOON
         else:
-            clock_ms[0] += 500
+            clock_ms[0] += 150
         await until(lambda: len(delays_ms) > 1)
-        assert delays_ms[1] == (0 if cause == "a deadline" else 490), "B3: the node has to learn that it was slow"
+        assert delays_ms[1] == (0 if cause == "a deadline" else 140), "B3: the node has to learn that it was slow"
         turn.stop()
+
+    uvloop.run(scenario())
+
+
+@pytest.mark.parametrize("pause_ms", [600, 1_200])
+@pytest.mark.parametrize("next_is_input", [False, True])
+@pytest.mark.parametrize("looks_before", range(16))
+def test_a_node_counts_itself_slow_as_soon_as_its_time_passes_a_pause(
+    looks_before, next_is_input, pause_ms, monkeypatch
+):
+    """B3. The process stands still at any look at the clock. With the usual timeouts, each waiting command would be late."""
+
+    async def scenario():
+        node, slowness, looks = FakeNode(), [], count()
+        loop, now = asyncio.get_running_loop(), node.now
+
+        def note_slowness():
+            if now.now_ms > 100_000:
+                slowness.append(now.slowness)
+
+        def take_input():
+            turn.enter()
+            note_slowness()
+
+        def run_timers(delay_ms):
+            now.note_delay(delay_ms)
+            note_slowness()
+            if next_is_input:
+                loop.call_soon(take_input)
+
+        node.run_timers, node.begin = run_timers, lambda wall_ms, now_ms, _past_ms: now.begin(wall_ms, now_ms)
+        node.note_gap = lambda _end_ms, gap_ms, _busy_ms: gap_ms > 1_000
+        monkeypatch.setattr(turns, "_clock", lambda: 100.0)
+        turn = Turn(loop, node, node, _nothing, _raise)
+        turn.start()
+        monkeypatch.setattr(turns, "_clock", lambda: 100.0 + (next(looks) >= looks_before) * pause_ms / 1000)
+        await until(lambda: len(slowness) >= 3)
+        turn.stop()
+        once = 1 + pause_ms / DELAY_MS_PER_TIMEOUT
+        assert slowness[:3] == pytest.approx([once] * 3, abs=0.5)
 
     uvloop.run(scenario())
 
@@ -215,9 +257,9 @@ def test_ticks_and_slices_run_inside_turns_until_stopped() -> None:
         for call in node.calls:
             depth += {"begin": 1, "end": -1}.get(call, 0)
             assert depth == (0 if call == "end" else 1), node.calls
-        count = len(node.calls)
+        calls = len(node.calls)
         await asyncio.sleep(0)
-        assert len(node.calls) == count
+        assert len(node.calls) == calls
 
     uvloop.run(scenario())
 

@@ -7,7 +7,7 @@ After an error in `end_turn` or a timer, the state of the node cannot be trusted
 single input is handled by the connection that brought it.
 
 The process may stand still at any point, also within a turn. So each input looks at the clock, and the node learns of a pause
-before it takes that input (R22).
+before it takes that input (R22). It also learns that it is slow before it compares any deadline with the new time (B3).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Protocol
 
-from ringwise.core.turn_clock import DELAY_MS_USUAL
+from ringwise.core.turn_clock import DELAY_MS_USUAL, SLEEP_MS_MAX
 from ringwise.runtime import log
 from ringwise.runtime.busy_time import BusyTime
 from ringwise.runtime.histogram import Histogram
@@ -108,10 +108,11 @@ class Turn:
         self._timer_ms = 0.0  # when the timers are to run
         self._set_for_ms = -inf  # the deadline from which that follows; only an earlier one changes it
         self._gap_ends_ms = 0.0
+        self._delays_known_ms = 0.0  # The node has been told of all delays up to this time.
         self._load_noted = elapsed_ms(), 0.0  # when, and the sum of `durations` then
         self._measurements: list[tuple[Sequence[object | None], float, Durations, int]] = []
         self._busy_time: BusyTime | None = None  # It exists while the timers run.
-        self._pause_check_s = inf
+        self._pause_check_s = inf  # It is infinite before `start` and after `stop`.
         self._after_pause: list[Callable[[], None]] = []
 
     def enter(self) -> None:
@@ -128,9 +129,21 @@ class Turn:
             self._loop.call_soon(self._end)
         elif not has_paused:
             return
+        before_ms = self.began_ms
         self.began_ms = now_ms
         self._past_ms = past_ms = past_ns * 1e-6
         self._node.begin(wall_ms, now_ms, past_ms)
+        if now_ms > before_ms + 2 * SLEEP_MS_MAX and self._pause_check_s < inf:
+            # The timers may have been set after the delay, so the longest sleep tells when this turn was due.
+            due_ms = min(self._timer_ms, before_ms + SLEEP_MS_MAX)
+            self._node.now.note_delay(self._take_delay_ms(due_ms, now_ms))
+
+    def _take_delay_ms(self, due_ms: float, now_ms: float) -> float:
+        """Returns the time from `due_ms` to `now_ms`, without the part that an earlier call has returned."""
+        delay_ms = max(0.0, now_ms - max(due_ms, self._delays_known_ms))
+        self._delays_known_ms = max(self._delays_known_ms, now_ms)
+        self.lags.add(delay_ms / 1000)
+        return delay_ms
 
     def enter_clients(self) -> None:
         """Opens a turn for requests of clients, as `enter` does. If a turn is open already, it advances the node's clock,
@@ -233,14 +246,13 @@ class Turn:
 
     def _run_timers(self) -> None:
         """Runs the node's due timers in a turn, and starts background work. The end of that turn schedules the next call."""
-        delay_ms = max(0.0, elapsed_ms() - self._timer_ms)
-        self.lags.add(delay_ms / 1000)
+        now_ms = elapsed_ms()
         self._timer = None
         self._set_for_ms = inf
         try:
             self.enter()
             self._note_load()
-            self._node.run_timers(delay_ms)
+            self._node.run_timers(self._take_delay_ms(self._timer_ms, now_ms))
             if self._slice_timer is None:
                 self._run_slice()
         except BaseException as error:
