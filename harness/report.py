@@ -11,7 +11,7 @@ from rich.console import Console
 from rich.table import Table
 
 Say = Callable[[str], None]
-_progress = Console(stderr=True, highlight=False)
+_progress = Console(stderr=True, highlight=False, markup=False)
 
 
 def say(text: str) -> None:

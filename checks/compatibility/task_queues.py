@@ -270,6 +270,10 @@ def _outcome(programs: Run, server: Server, library: str, workers: list[Process]
     for worker in exited:
         report.say(f"{worker.log.stem} has exited:\n{worker.tail()}")
     runs = programs.counts()
+    if succeeded < len(runs):
+        for worker in workers:
+            errors = [line for line in worker.said().splitlines() if "error" in line.lower()]
+            report.say("\n".join([f"{worker.log.stem} has logged {len(errors)} lines with errors", *errors[:10]]))
     return Outcome(tasks, len(exited), tasks - len(runs), len(runs) - succeeded, runs.total() - len(runs))
 
 
