@@ -74,12 +74,15 @@ def test_inputs_that_are_ready_together_are_one_turn() -> None:
     uvloop.run(scenario())
 
 
-@pytest.mark.parametrize("cause", ["a deadline", "a long turn"])
-def test_the_timers_sleep_until_they_have_a_cause(cause, monkeypatch):
+@pytest.mark.parametrize(
+    ("cause", "turn_ms", "delay_ms"), [("a deadline", 0, 0), ("a long turn", 150, 140), ("a long turn", 500, 490)]
+)
+def test_the_timers_sleep_until_they_have_a_cause(cause, turn_ms, delay_ms, monkeypatch):
     async def scenario():
         node, delays_ms, clock_ms = FakeNode(), [], [1_000.0]
         monkeypatch.setattr(turns, "_clock", lambda: clock_ms[0] / 1000)
         node.run_timers, node.timers.due_ms = delays_ms.append, 3_600_000.0
+        node.now = SimpleNamespace(note_delay=delays_ms.append)
         turn = Turn(asyncio.get_running_loop(), node, node, _nothing, _raise)
         turn.start()
         await until(lambda: delays_ms)
@@ -90,9 +93,9 @@ def test_the_timers_sleep_until_they_have_a_cause(cause, monkeypatch):
         if cause == "a deadline":
             node.timers.due_ms = SOON
         else:
-            clock_ms[0] += 150
+            clock_ms[0] += turn_ms
         await until(lambda: len(delays_ms) > 1)
-        assert delays_ms[1] == (0 if cause == "a deadline" else 140), "B3: the node has to learn that it was slow"
+        assert delays_ms[1] == delay_ms, "B3: the node has to learn that it was slow"
         turn.stop()
 
     uvloop.run(scenario())
